@@ -55,5 +55,5 @@ pub struct Handshake {
 pub async fn request_handshake(transport: &dyn Transport, address: &Address) -> Result<Handshake, String> {
     let response = transport.call(address, Method::Status, Bytes::new(), HANDSHAKE_TIMEOUT).await;
     let response = response.map_err(|fault| fault.to_string())?;
-    Handshake::try_from_slice(&response).map_err(|fault| format!("its greeting cannot be read: {fault}"))
+    Handshake::try_from_slice(&response).map_err(|fault| format!("its handshake cannot be read: {fault}"))
 }

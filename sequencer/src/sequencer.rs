@@ -552,7 +552,7 @@ fn to_propose_fault(error: ClientWriteError<TypeConfig>) -> ProposeFault {
             ProposeFault::NotLeader { leader: leader_from_redirect(&forward) }
         }
         ClientWriteError::LogEntryDiscarded(_) => {
-            ProposeFault::Unknown("this node lost leadership; another leader may have kept the entry".to_owned())
+            ProposeFault::Unknown("this node lost leadership; another leader may have retained the entry".to_owned())
         }
         other @ (ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_)) => {
             ProposeFault::Unknown(other.to_string())

@@ -89,7 +89,7 @@ impl Repository {
         for (snapshot, needed) in
             self.unsearched_snapshots(source, missing).await?.into_iter().take_while(|(it, _)| it.batch <= last)
         {
-            tracing::info!(snapshot = snapshot.batch, wanted = %needed, "searching a snapshot for batches that the log lacks");
+            tracing::info!(snapshot = snapshot.batch, wanted = %needed, "searching a snapshot for batches that are missing from the log");
             // Continue after an error, so that one corrupt snapshot does not prevent searching the others.
             result = result.and(
                 self.copy_from_snapshot(source, snapshot, &needed)

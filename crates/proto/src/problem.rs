@@ -108,7 +108,7 @@ problems! {
     /// The node's queue is full.
     300 Overloaded (Later, None, ResourceExhausted, 503) => "Wait for the delay given in the response, then resubmit the same bytes. If the error persists, reduce \
          concurrency.";
-    /// The cluster has no leader at the moment.
+    /// The cluster has no leader right now.
     301 NoLeader (Elsewhere, None, Unavailable, 503) => "Retry. An election takes a second or two. If the error persists, check that a majority of voters is running and connected.";
     /// The node is shutting down and accepts no new requests.
     302 ShuttingDown (Elsewhere, None, Unavailable, 503) => "Use another node.";

@@ -375,7 +375,7 @@ pub fn kv_detached_tables_are_isolated(open: OpenKv<'_>) {
 /// The newest checkpoint is found with its label, even after reopening. An older checkpoint stays readable while it is
 /// in use.
 pub fn kv_keeps_the_newest_snapshots(open: OpenKv<'_>) {
-    let kv = open("kv-kept");
+    let kv = open("kv-retained");
     assert!(kv.newest_checkpoint().expect("the store is readable").is_none());
     write(&kv, |batch| {
         batch.put(Table::Unspent, "a", "1");
@@ -384,7 +384,7 @@ pub fn kv_keeps_the_newest_snapshots(open: OpenKv<'_>) {
     for label in ["second", "third", "fourth"] {
         checkpoint(&kv, label);
     }
-    let copy = open("kv-kept-copy");
+    let copy = open("kv-retained-copy");
     restore(&copy, first_checkpoint.as_ref());
     assert_eq!(read_string(&copy, Table::Unspent, "a"), some_string("1"));
     let label = |kv: &Arc<dyn KvStore>| {
@@ -393,7 +393,7 @@ pub fn kv_keeps_the_newest_snapshots(open: OpenKv<'_>) {
     assert_eq!(label(&kv), Some(Bytes::from_static(b"fourth")));
     drop(first_checkpoint);
     drop(kv);
-    let kv = open("kv-kept");
+    let kv = open("kv-retained");
     assert_eq!(label(&kv), Some(Bytes::from_static(b"fourth")));
     assert_eq!(checkpoint(&kv, "fifth").manifest().label(), "fifth");
     assert_eq!(label(&kv), Some(Bytes::from_static(b"fifth")));

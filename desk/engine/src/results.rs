@@ -57,8 +57,8 @@ const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
 const IDS_PER_MILLISECOND: u64 = 1_000;
 
 const TABLES_SQL: &str = "
-    -- `audience` is null, or the parties to which the sender was confined; `subject` is what a later attempt shares with it;
-    -- `batch` is how far the journal was before it
+    -- `audience` lists the parties of the sender's party-scoped token, or is null. `subject` links later attempts to
+    -- this one. `batch` is the journal's last batch before the attempt.
     CREATE TABLE failures (
         id INTEGER PRIMARY KEY, audience TEXT, subject TEXT NOT NULL, state TEXT NOT NULL, file INTEGER, batch INTEGER NOT NULL,
         reference TEXT NOT NULL, marks TEXT NOT NULL, content TEXT NOT NULL);
@@ -69,7 +69,7 @@ const TABLES_SQL: &str = "
         id INTEGER PRIMARY KEY, audience TEXT, sender TEXT NOT NULL, name TEXT, is_done INTEGER NOT NULL, bytes INTEGER NOT NULL,
         content TEXT NOT NULL);
     CREATE INDEX done_files_by_name ON files (sender, name) WHERE is_done;
-    -- some hundred lines of a file, and their part of its answer
+    -- A few hundred lines of a file, and the corresponding part of its response file.
     CREATE TABLE parts (
         file INTEGER, number INTEGER, last_line INTEGER NOT NULL, statuses TEXT NOT NULL, lines TEXT NOT NULL, answer BLOB NOT NULL,
         PRIMARY KEY (file, number));

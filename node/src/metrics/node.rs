@@ -537,7 +537,7 @@ impl ReplicaMetrics {
         )?;
         writer.counters(
             "validator_served",
-            "Bundles that each validator answered",
+            "Bundles that each validator responded to",
             &series(|validator| validator.certified_count),
         )?;
         writer.counters(

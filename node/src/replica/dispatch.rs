@@ -41,7 +41,7 @@ impl Replica {
                 Ok(reception) => Ok(reception.encode()),
                 Err(fault) => Err(CallError::Refused { code: 400, message: fault.to_string(), retry_after: None }),
             },
-            PeerRequest::Handshake => Err(CallError::Unreachable("only the node's API answers greetings".to_owned())),
+            PeerRequest::Handshake => Err(CallError::Unreachable("only the node's API handles handshakes".to_owned())),
             PeerRequest::GovernanceQuery => Ok(self.0.state_transfer.governance_query_response()),
             PeerRequest::LineageQuery => Ok(restore_guard::lineage_response(self.peers())),
             PeerRequest::Probe => Ok(self.peers().probe_response()),

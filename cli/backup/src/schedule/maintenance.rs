@@ -152,7 +152,11 @@ impl<N: BackupNode> BackupJob<N> {
                 records => {
                     let records = records?;
                     report.require_incarnation(&node.report().await?.identity.incarnation)?;
-                    tracing::info!(first = first_batch, last = batches.end(), "copying batches that the log lacks");
+                    tracing::info!(
+                        first = first_batch,
+                        last = batches.end(),
+                        "copying batches that are missing from the log"
+                    );
                     self.repository
                         .fill_gap(batches.clone(), records, async |from| node.attestations(from).await)
                         .await?;

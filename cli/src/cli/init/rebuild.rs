@@ -39,7 +39,7 @@ pub(super) fn rebuild_from_offline(
     let deployment = match Deployment::read(&path.join(offline::COPIES_DIRECTORY))? {
         Some(copy) => copy,
         None => options.reconstruct_legacy_deployment(now).context(
-            "release 0.4.0 kept no settings in offline/, so repeat the options of the first `seriatim init`, with the \
+            "release 0.4.0 stored no settings in offline/, so repeat the options of the first `seriatim init`, with the \
              ledger's full name in --name",
         )?,
     };

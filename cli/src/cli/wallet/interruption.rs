@@ -69,7 +69,9 @@ impl WriteProgress {
         drop(tokio::spawn(async move {
             tokio::time::sleep(WAITING_NOTICE_DELAY).await;
             if progress.0.try_lock().is_some_and(|stage| !matches!(*stage, WriteStage::Finished)) {
-                eprintln!("waiting: the cluster may lack a leader, or be held after a restore (see `seriatim status`)");
+                eprintln!(
+                    "waiting: the cluster may have no leader, or be held after a restore (see `seriatim status`)"
+                );
             }
         }));
     }

@@ -24,12 +24,12 @@ use crate::base::disk::DeskDisk;
 const SCHEMA_SQL: &str = "
     PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -2048; BEGIN;
     CREATE TABLE names (name TEXT PRIMARY KEY, lines INTEGER NOT NULL) WITHOUT ROWID;
-    -- the first line that says each thing; `party` is empty if it is not known
+    -- The first line with each distinct content. `party` is empty if it is unknown.
     CREATE TABLE uses (
         name TEXT, party BLOB, kind INTEGER, content BLOB, line INTEGER NOT NULL, PRIMARY KEY (name, party, kind, content)
     ) WITHOUT ROWID;
     CREATE TABLE answered (name TEXT PRIMARY KEY, line INTEGER NOT NULL) WITHOUT ROWID;
-    -- the last line that amends each
+    -- The last line that amends each instruction.
     CREATE TABLE amended (name TEXT, party BLOB, line INTEGER NOT NULL, PRIMARY KEY (name, party)) WITHOUT ROWID;";
 
 /// The effect of a file line on the instruction that its reference identifies.

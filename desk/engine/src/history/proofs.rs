@@ -213,7 +213,7 @@ impl ProofArchiver {
                 Ok(Backlog::AwaitingAttestations) => {
                     drop(timeout(ATTESTATION_INTERVAL, last_written_batch.changed()).await)
                 }
-                Err(problem) => tracing::debug!(%problem, "proofs cannot be fetched at the moment"),
+                Err(problem) => tracing::debug!(%problem, "proofs cannot currently be fetched"),
             }
             sleep(IDLE_PAUSE).await;
         }

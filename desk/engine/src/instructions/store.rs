@@ -35,13 +35,13 @@ const SCHEMA: Schema = Schema {
 pub(crate) const MARK_AS_BACKUP_SQL: &str = "UPDATE day SET doubt = max(doubt, 1)";
 
 const SCHEMA_V1: &str = "
-    -- `ended` is the time at which it became final
+    -- `ended` is the time at which the instruction reached a final state.
     CREATE TABLE instructions (number INTEGER PRIMARY KEY, state TEXT NOT NULL, ended INTEGER, file INTEGER, entry BLOB NOT NULL);
     CREATE INDEX instructions_by_end ON instructions (ended);
     CREATE INDEX instructions_by_state ON instructions (state) WHERE ended IS NOT NULL;
     CREATE INDEX instructions_by_file ON instructions (file) WHERE file IS NOT NULL;
     CREATE TABLE given (reference TEXT, party BLOB, number INTEGER NOT NULL, PRIMARY KEY (reference, party)) WITHOUT ROWID;
-    -- `doubt` is 1 in a backup, and 2 after the journal was begun anew
+    -- `doubt` is 1 in a backup, and 2 after the journal was recreated.
     CREATE TABLE day (one INTEGER PRIMARY KEY, settings BLOB, doubt INTEGER NOT NULL);
     INSERT INTO day VALUES (1, NULL, 0);
 ";

@@ -16,16 +16,16 @@ use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
 /// The schema of journal format 1.
 pub(super) const SCHEMA_V1: &str = "
-    -- each event with the settlement after it; `status` is null once a later event has followed
+    -- Each event, with the settlement's resulting state. `status` is null once a later event supersedes it.
     CREATE TABLE events (position INTEGER PRIMARY KEY, terms BLOB, status TEXT, time INTEGER NOT NULL, record BLOB NOT NULL);
     CREATE INDEX events_by_terms ON events (terms) WHERE terms IS NOT NULL;
     CREATE INDEX events_by_status ON events (status) WHERE status IS NOT NULL;
     CREATE INDEX events_by_time ON events (time);
-    -- the event to which each reference was given
+    -- The event that used each reference.
     CREATE TABLE given (reference TEXT, party BLOB, position INTEGER NOT NULL, PRIMARY KEY (reference, party)) WITHOUT ROWID;
-    -- references of transactions that were sent, and whose outcomes the ledger forgot before the desk learned them
+    -- References of submitted transactions whose outcomes the ledger pruned before the desk learned them.
     CREATE TABLE forgotten (reference TEXT, party BLOB, sent BLOB NOT NULL, PRIMARY KEY (reference, party)) WITHOUT ROWID;
-    -- assets that were taken in minor units
+    -- Assets whose amounts the desk has interpreted as minor units.
     CREATE TABLE counted (asset BLOB PRIMARY KEY) WITHOUT ROWID;
     CREATE TABLE followed (one INTEGER PRIMARY KEY, head BLOB, parties BLOB);
     INSERT INTO followed VALUES (1, NULL, NULL);
@@ -33,32 +33,32 @@ pub(super) const SCHEMA_V1: &str = "
 
 /// The tables that journal format 2 adds to format 1.
 pub(super) const SCHEMA_V2: &str = "
-    -- what the journal lacks
+    -- The parts of the history that are missing from the journal.
     CREATE TABLE gaps (name BLOB PRIMARY KEY, gap BLOB NOT NULL) WITHOUT ROWID;
-    -- the cluster that it follows, whether the outbox was filled for it, up to where positions without a tag are of it, and
-    -- the batch by which it had last read the open proposals from the ledger's state
+    -- The cluster incarnation that the journal follows, whether the outbox belongs to it, the last journal position
+    -- for which untagged cursors are valid, and the batch at which open proposals were last imported from the ledger.
     CREATE TABLE origin (
         one INTEGER PRIMARY KEY, life BLOB, is_outbox_own INTEGER NOT NULL, plain_until INTEGER, adopted_at INTEGER);
     INSERT INTO origin VALUES (1, NULL, 0, NULL, NULL);
-    -- the tags of the clusters that it has followed, each with the position up to which their history is the ledger's
+    -- The tag of each followed incarnation, and the position up to which its history matches the current ledger.
     CREATE TABLE lives (tag BLOB PRIMARY KEY, until INTEGER NOT NULL) WITHOUT ROWID;
-    -- proposals from the ledger's state whose references are not known
+    -- Proposals imported from the ledger's state, whose references are unknown.
     CREATE TABLE unnamed (party BLOB, nonce BLOB, position INTEGER NOT NULL, PRIMARY KEY (party, nonce)) WITHOUT ROWID;
-    -- the proof of each transaction; up to which position receipts and attestations have been fetched
+    -- The proof of each transaction, and the positions up to which receipts and attestations have been fetched.
     CREATE TABLE proofs (sequence INTEGER PRIMARY KEY, provers INTEGER NOT NULL, proof BLOB NOT NULL);
     CREATE TABLE proved (one INTEGER PRIMARY KEY, receipts INTEGER NOT NULL, attestations INTEGER NOT NULL);
     INSERT INTO proved VALUES (1, 0, 0);
-    -- proposals that were withdrawn for a hold or a later date, after `count` releases; references are `NoteId`s
+    -- Proposals withdrawn because of a hold or a later date, after `count` releases. References are `NoteId`s.
     CREATE TABLE held (reference BLOB, count INTEGER, PRIMARY KEY (reference, count)) WITHOUT ROWID;
-    -- references that their party has stopped, and has not sent without a hold since
+    -- References that their party has stopped, and has not resubmitted without a hold since.
     CREATE TABLE unreleased (reference BLOB PRIMARY KEY) WITHOUT ROWID;
     CREATE TABLE cancelled (reference BLOB PRIMARY KEY) WITHOUT ROWID;
-    -- the message that a settlement was confirmed to, where the ledger does not say it
+    -- The message for which a settlement was confirmed, if the ledger does not identify it.
     CREATE TABLE claims (
         party BLOB, giver BLOB, reference TEXT, instruction TEXT NOT NULL, PRIMARY KEY (party, giver, reference)
     ) WITHOUT ROWID;
     CREATE INDEX claims_by_instruction ON claims (party, instruction);
-    -- the trade that a delivery free of payment has named: the ledger has only its own reference
+    -- The trade that a free-of-payment delivery refers to. The ledger stores only the delivery's own reference.
     CREATE TABLE deliveries (party BLOB, reference TEXT, trade TEXT NOT NULL, PRIMARY KEY (party, reference)) WITHOUT ROWID;
     CREATE INDEX deliveries_by_trade ON deliveries (party, trade);
 ";

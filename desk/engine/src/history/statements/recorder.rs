@@ -170,7 +170,7 @@ impl MovementRecorder {
             let problem = Box::pin(self.record_until_restart(&start)).await.err();
             self.status.send_replace(RecorderStatus { last_error: problem.clone(), ..RecorderStatus::default() });
             if let Some(problem) = problem {
-                tracing::debug!(%problem, "movements cannot be recorded at the moment");
+                tracing::debug!(%problem, "movements cannot currently be recorded");
                 sleep(if problem.kind == ProblemKind::StorageFailed { DISK_RETRY_PAUSE } else { RETRY_PAUSE }).await;
             }
         }

@@ -30,20 +30,20 @@ const SCHEMA: Schema = Schema {
 const IDLE_CHECKPOINT_INTERVAL_MS: u64 = 3_600_000;
 
 const TABLES_SQL: &str = "
-    -- where recording goes on
+    -- The point from which recording resumes.
     CREATE TABLE progress (one INTEGER PRIMARY KEY, next BLOB NOT NULL);
-    -- `behind` is where it goes on for a party that has not come that far
+    -- `behind` is the resume point of a party that is still catching up.
     CREATE TABLE parties (party BLOB PRIMARY KEY, behind BLOB) WITHOUT ROWID;
-    -- heads of the history that was recorded, each with the tag of its cluster's life
+    -- Heads of the recorded history, each with the tag of its cluster incarnation.
     CREATE TABLE heads (batch INTEGER PRIMARY KEY, idle_period INTEGER, checkpoint BLOB NOT NULL);
-    -- the movements of a party in one transaction
+    -- The movements of a party in one transaction.
     CREATE TABLE postings (party BLOB NOT NULL, time INTEGER NOT NULL, sequence INTEGER NOT NULL, posting BLOB NOT NULL);
     CREATE UNIQUE INDEX postings_by_party ON postings (party, time, sequence);
-    -- the sum of all postings up to a batch, under the last transaction of that batch which has changed it
+    -- The running total of postings up to a batch, keyed by the batch's last transaction that changed the total.
     CREATE TABLE sums (
         party BLOB, asset BLOB, time INTEGER, sequence INTEGER, sum BLOB NOT NULL, PRIMARY KEY (party, asset, time, sequence)
     ) WITHOUT ROWID;
-    -- what the ledger had pruned, by its first batch
+    -- Ranges that the ledger pruned before they were recorded, keyed by their first batch.
     CREATE TABLE gaps (party BLOB, batch INTEGER, gap BLOB NOT NULL, PRIMARY KEY (party, batch)) WITHOUT ROWID;
 ";
 
