@@ -24,7 +24,7 @@ pub mod progress;
 pub mod coverage;
 pub mod sdk;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use ledger::batch::{BatchFault, BatchRecord};
@@ -312,15 +312,12 @@ impl CheckResults {
 
     /// Every property that was checked or violated, with the number of checks and the violations.
     pub fn verdicts(&self) -> impl Iterator<Item = (Property, u64, Vec<&PropertyViolation>)> {
-        let (numbered, named) = Property::ALL.split_at(11);
-        let optional = [Property::Availability, Property::Coverage, Property::Governors];
-        let workload_specific = [Property::Policies, Property::GaplessProofs, Property::CompleteHistory];
-        let all = [numbered, &workload_specific, named, &optional, &Property::DESK_PROPERTIES].concat();
-        all.into_iter().filter_map(|property| {
+        let violated = self.violations.iter().map(|violation| violation.property);
+        let properties: BTreeSet<Property> = self.check_counts.keys().copied().chain(violated).collect();
+        properties.into_iter().map(|property| {
             let violations: Vec<&PropertyViolation> =
                 self.violations.iter().filter(|violation| violation.property == property).collect();
-            let checked = self.check_counts.get(&property).copied();
-            (checked.is_some() || !violations.is_empty()).then(|| (property, checked.unwrap_or_default(), violations))
+            (property, self.check_count(property), violations)
         })
     }
 }

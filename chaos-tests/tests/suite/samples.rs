@@ -15,10 +15,15 @@ use crate::privacy::private_ledger_options;
 use crate::simulation::simulate_many;
 use crate::swaps::swap_options;
 
-/// Asserts that the seeds pass, and that they have exercised the check of `property`.
+/// Asserts that the seeds pass, and that their reports list checks of `property`.
 fn assert_passes(seeds: u64, options: &SimulationOptions, property: Property) {
     let reports = simulate_many(seeds, options);
-    assert!(reports.iter().any(|report| report.findings.check_count(property) > 0), "{}", property.label());
+    let mut verdicts = reports.iter().flat_map(|report| report.findings.verdicts());
+    assert!(
+        verdicts.any(|(reported, check_count, _)| reported == property && check_count > 0),
+        "{}",
+        property.label()
+    );
 }
 
 #[test]
