@@ -202,7 +202,7 @@ impl LedgerApi for GrpcNode {
     unary!(find_reference, FindReferenceRequest, FindReferenceResponse);
     unary!(get_reference, FindReferenceRequest, ReferenceStatus);
     unary!(get_governance, GetGovernanceRequest, GetGovernanceResponse);
-    unary!(submit_change, SubmitChangeRequest, AdminResponse);
+    unary!(ledger_client: submit_change, SubmitChangeRequest, AdminResponse, write_status_to_problem);
     unary!(get_asset, GetAssetRequest, GetAssetResponse);
     unary!(get_asset_status, GetAssetRequest, AssetStatus);
     unary!(get_balances, GetBalancesRequest, Balances);

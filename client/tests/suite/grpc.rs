@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use crate::support::{ClientFixture, describe_outcome, key, quantity};
 use client::testkit::{LocalLedger, LocalNode, serve_grpc};
-use client::{Client, Outcome, ProblemKind, Submitter, SubmitterOptions};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use client::{Client, LedgerApi, Outcome, ProblemKind, Submitter, SubmitterOptions};
+use proto::wire;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
@@ -102,6 +103,37 @@ async fn errors_arrive_with_their_code_and_details() {
     let watch = client::Watch { from_batch: 3, ..client::Watch::default() };
     let Err(problem) = fixture.client.updates(&watch).await else { panic!("batch 3 was pruned") };
     assert_eq!((problem.kind, problem.earliest_batch), (ProblemKind::PositionUnavailable, Some(10)));
+
+    // If the connection breaks after the request was sent, a write may have taken effect, but a read cannot have.
+    let read = node_that_disconnects().await.get_head(wire::GetHeadRequest::default()).await;
+    assert_eq!(read.unwrap_err().kind, ProblemKind::Unreachable);
+    let write = node_that_disconnects().await.submit_change(wire::SubmitChangeRequest::default()).await;
+    assert_eq!(write.unwrap_err().kind, ProblemKind::OutcomeUnknown);
+}
+
+/// Returns a node that closes its connection as soon as it has received a request's first DATA frame.
+async fn node_that_disconnects() -> Arc<dyn LedgerApi> {
+    const DATA_FRAME_TYPE: u8 = 0;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let node = client::node_at(&listener.local_addr().unwrap().to_string(), None).unwrap();
+    tokio::spawn(async move {
+        let mut connection = listener.accept().await.unwrap().0;
+        connection.read_exact(&mut [0; 24]).await.unwrap();
+        // Send an empty SETTINGS frame, which completes the HTTP/2 handshake.
+        connection.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await.unwrap();
+        while forward_frame(&mut connection, &mut tokio::io::sink()).await.unwrap() != DATA_FRAME_TYPE {}
+    });
+    node
+}
+
+/// Forwards one HTTP/2 frame (RFC 9113, section 4.1), and returns its type.
+async fn forward_frame(from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) -> std::io::Result<u8> {
+    let mut header = [0; 9];
+    from.read_exact(&mut header).await?;
+    to.write_all(&header).await?;
+    let length = u32::from_be_bytes([0, header[0], header[1], header[2]]);
+    tokio::io::copy(&mut from.take(length.into()), to).await?;
+    Ok(header[3])
 }
 
 #[tokio::test]
@@ -127,15 +159,11 @@ async fn count_pings(listener: TcpListener, server: SocketAddr, pings: watch::Se
     let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
     let (mut from_server, mut to_server) = TcpStream::connect(server).await?.into_split();
     tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
-    // forward the 24-byte HTTP/2 connection preface, and then each frame (RFC 9113, section 4.1)
-    let mut length = 24;
+    // Forward the HTTP/2 connection preface.
+    tokio::io::copy(&mut (&mut from_client).take(24), &mut to_server).await?;
     loop {
-        tokio::io::copy(&mut (&mut from_client).take(length), &mut to_server).await?;
-        let mut header = [0; 9];
-        from_client.read_exact(&mut header).await?;
-        to_server.write_all(&header).await?;
-        pings.send_modify(|count| *count += usize::from(header[3] == PING_FRAME_TYPE));
-        length = u32::from_be_bytes([0, header[0], header[1], header[2]]).into();
+        let frame_type = forward_frame(&mut from_client, &mut to_server).await?;
+        pings.send_modify(|count| *count += usize::from(frame_type == PING_FRAME_TYPE));
     }
 }
 
