@@ -32,7 +32,7 @@ fn expect_committed(outcome: Outcome) -> TransactionId {
 }
 
 impl ClientFixture {
-    /// Creates a fixture like [`Self::funded`] on a ledger that takes 250 ms per transaction. Also returns the client's
+    /// Creates a funded fixture on a ledger that takes 250 ms per transaction. Also returns the client's
     /// only node.
     async fn with_slow_ledger() -> (Self, Arc<LocalNode>) {
         let ledger = LocalLedger::with_costs("slow", CostModel::SLOW_LEDGER);

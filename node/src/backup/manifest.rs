@@ -63,7 +63,7 @@ impl BackupManifest {
     /// Creates a manifest, and checks that its fields are consistent.
     ///
     /// # Errors
-    /// Returns [`BackupFault::ManifestCorrupt`] if the manifest's fields contradict each other.
+    /// Returns [`BackupFault::ManifestDamaged`] if the manifest's fields contradict each other.
     pub fn new(cluster: String, origin: BackupOrigin, head: Head, snapshot: Manifest) -> Result<Self, BackupFault> {
         if head.cluster != ClusterId::of_name(&cluster) {
             return Err(corrupt_manifest_fault(format!("its head does not belong to ledger \"{cluster}\"")));

@@ -26,7 +26,7 @@ const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct ScrubProgress {
     pub(super) scrubbed_bytes: u64,
     pub(super) total_bytes: u64,
-    /// The error that kept the last scrub from completing, if any.
+    /// The error that prevented the last scrub from completing, if any.
     pub(super) error: Option<String>,
     /// Whether a full scrub was requested. The request cancels any running scrub, which may already be past the corrupt
     /// item.

@@ -49,7 +49,7 @@ pub(super) struct SegmentHeader {
     pub(super) salt: u64,
     /// Offset at which the previous segment ended.
     pub(super) previous_segment_end: u64,
-    /// The range of indices that the log held, encoded by [`super::Extent::to_bytes`].
+    /// The range of indices that the log held, encoded by [`super::LogIndexRange::to_bytes`].
     pub(super) index_range: [u8; 16],
     /// The log's metadata as (key code, value) pairs, sorted by [`crate::MetaKey::code`].
     pub(super) meta: Vec<(u8, Vec<u8>)>,

@@ -35,7 +35,7 @@ pub struct SettlementFilter {
     /// Matches settlements in which any party's reference contains this text.
     pub reference_substring: Option<ReferenceSubstring>,
     /// Matches settlements that have a leg with this amount. The journal compares only digits, because it does not know
-    /// decimals; [`crate::Reader::read_page`] removes the false matches.
+    /// decimals; [`crate::JournalReader::read_page`] removes the false matches.
     pub amount: Option<AmountFilter>,
     /// Matches settlements with this status.
     pub status: Option<SettlementStatus>,
