@@ -19,11 +19,11 @@ pub fn parse_arguments<T: Parser>() -> T {
 /// Parses the command line of the `seriatim` binary, with support for command aliases and grouped help. Exits if the
 /// arguments are invalid.
 pub(crate) fn parse_seriatim_arguments() -> Cli {
-    let arguments = help::delegate_harness_help(Cli::command, normalised_process_arguments(command_tree));
+    let arguments = help::forward_help_to_test_harness(Cli::command, normalised_process_arguments(command_tree));
     Cli::try_parse_from(shortcuts::expand_shortcut(&arguments)).unwrap_or_else(|error| {
         // Parsing failed, so parse again with the command aliases included. Help and error messages then show the
         // command as the user typed it.
-        let as_typed = help::with_headings(command_tree()).try_get_matches_from(arguments);
+        let as_typed = help::with_subcommand_headings(command_tree()).try_get_matches_from(arguments);
         exit_with_clap_error(&as_typed.err().unwrap_or(error))
     })
 }
@@ -47,7 +47,7 @@ fn exit_with_clap_error(error: &clap::Error) -> ! {
 }
 
 fn normalise_arguments(root_command: &Command, raw_arguments: Vec<OsString>) -> Vec<OsString> {
-    let mut cursor = ArgumentCursor { commands: vec![root_command], pending_option: None };
+    let mut cursor = ArgumentCursor { command_path: vec![root_command], pending_option: None };
     let mut normalise = |argument: OsString| match argument.to_str() {
         // Leave the name of an existing file unchanged, because an earlier run may have created a file with exactly
         // this name.
@@ -64,7 +64,7 @@ fn normalise_arguments(root_command: &Command, raw_arguments: Vec<OsString>) -> 
 /// Tracks the current subcommand and option while the command line is scanned.
 struct ArgumentCursor<'a> {
     /// The root command, followed by the subcommands seen so far.
-    commands: Vec<&'a Command>,
+    command_path: Vec<&'a Command>,
     /// The option whose value comes next.
     pending_option: Option<&'a Arg>,
 }
@@ -84,9 +84,9 @@ impl<'a> ArgumentCursor<'a> {
             };
             return format!("--{name}={}", value_of(self.find_option(name), value));
         }
-        let command = *self.commands.last().expect("the root command is always present");
+        let command = *self.command_path.last().expect("the root command is always present");
         if let (None, Some(subcommand)) = (option, command.find_subcommand(text)) {
-            self.commands.push(subcommand);
+            self.command_path.push(subcommand);
             return text.to_owned();
         }
         value_of(option.or_else(|| command.get_positionals().next()), text)
@@ -96,7 +96,7 @@ impl<'a> ArgumentCursor<'a> {
         let has_name = |option: &&Arg| {
             option.get_long() == Some(name) || option.get_all_aliases().is_some_and(|aliases| aliases.contains(&name))
         };
-        self.commands.iter().rev().flat_map(|command| command.get_arguments()).find(has_name)
+        self.command_path.iter().rev().flat_map(|command| command.get_arguments()).find(has_name)
     }
 }
 

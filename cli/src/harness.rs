@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, bail};
-use launcher::binaries::{HARNESS_BINARY, SERIATIM_BINARY, SERIATIM_BINARY_VARIABLE, find};
+use launcher::binaries::{HARNESS_BINARY, SERIATIM_BINARY, SERIATIM_BINARY_VARIABLE, find_binary};
 
 /// The arguments of a test harness command, which are forwarded without being parsed.
 #[derive(Debug, clap::Args)]
@@ -19,7 +19,7 @@ pub struct HarnessArguments {
 /// Whether the test harness binary is installed.
 #[must_use]
 pub fn is_installed() -> bool {
-    find(HARNESS_BINARY).is_some()
+    find_binary(HARNESS_BINARY).is_some()
 }
 
 /// Replaces this process with the test harness binary, passing the same command line.
@@ -27,7 +27,7 @@ pub fn is_installed() -> bool {
 /// # Errors
 /// Fails if the test harness is not installed. The message explains how to install it.
 pub fn exec_harness() -> anyhow::Result<ExitCode> {
-    let Some(harness_binary) = find(HARNESS_BINARY) else {
+    let Some(harness_binary) = find_binary(HARNESS_BINARY) else {
         let message = format!(
             "this command needs the test harness binary {HARNESS_BINARY}, which is neither next to {SERIATIM_BINARY} nor on \
              the PATH\n  \

@@ -8,7 +8,8 @@ use tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-const _: () = assert!(!injected_bugs::IS_ENABLED, "bugs can be injected in this build: it is for tests only");
+const _: () =
+    assert!(!injected_bugs::IS_BUG_INJECTION_ENABLED, "bugs can be injected in this build: it is for tests only");
 
 fn main() -> ExitCode {
     seriatim::main()

@@ -10,7 +10,7 @@ use ledger::protocol::Protocol;
 pub fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| {
         let (release, commit) = (env!("CARGO_PKG_VERSION"), env!("SERIATIM_COMMIT"));
-        let build = if bench::IS_QUICK_BUILD { ", quick build" } else { "" };
+        let build = if bench::IS_DEBUG_BUILD { ", quick build" } else { "" };
         format!("{release} (commit {commit}, protocol {}{build})", Protocol::NEWEST)
     });
     &VERSION

@@ -17,7 +17,7 @@ use seams::OsEntropy;
 const WARM_UP_DURATION: Duration = Duration::from_secs(1);
 
 struct Workload {
-    kind: String,
+    settlement_method: String,
     buyer: Account,
     seller: Account,
     price: Amount,
@@ -44,7 +44,7 @@ async fn main() -> anyhow::Result<()> {
         Trade::new(seller.party(), price.clone(), bond.clone()),
         Trade::new(buyer.party(), bond, price.clone()),
     );
-    let workload = Arc::new(Workload { kind: kind.clone(), buyer, seller, price, purchase, sale });
+    let workload = Arc::new(Workload { settlement_method: kind.clone(), buyer, seller, price, purchase, sale });
 
     let warm_up_count = workload.run("W", WARM_UP_DURATION, concurrency).await?.len();
     let started = Instant::now();
@@ -88,7 +88,7 @@ impl Workload {
     }
 
     async fn settle(&self, reference: &str) -> anyhow::Result<()> {
-        let Self { kind, buyer, seller, price, purchase, sale } = self;
+        let Self { settlement_method: kind, buyer, seller, price, purchase, sale } = self;
         let message = |step| match step {
             SwapStep::Send(message) => Ok(message),
             SwapStep::Settled(_) => bail!("the new reference {reference} has already settled"),

@@ -99,7 +99,7 @@ impl TradingService {
     }
 
     async fn settle(&self, number: u64, open: &BTreeMap<TermsId, Proposal>) -> anyhow::Result<()> {
-        let terms = self.terms(number);
+        let terms = self.terms_for_trade(number);
         let terms_id = terms.id();
         if self.journal.contains(&terms_id) {
             return Ok(());
@@ -134,7 +134,7 @@ impl TradingService {
     }
 
     /// Returns the terms of a trade. The terms and their id are derived from the trade's number.
-    fn terms(&self, number: u64) -> Terms {
+    fn terms_for_trade(&self, number: u64) -> Terms {
         let leg = |payer, receiver, asset, units| Leg { payer, receiver, asset, quantity: Quantity::new(units) };
         let legs = vec![leg(self.buyer, self.seller, self.cash, 30), leg(self.seller, self.buyer, self.stock, 2)];
         Terms { legs, nonce: number }

@@ -51,7 +51,7 @@ pub use connection::signer::Signer;
 pub use connection::submitter::{PendingOutcomes, Submitter, SubmitterOptions};
 pub use connection::{continuity, holdings, idempotency, party_file};
 pub use funding::account::Account;
-pub use funding::legs::{allocations_to_settle, refundable_prefix};
+pub use funding::legs::{allocations_fitting_one_refund, allocations_to_settle};
 pub use funding::strategy;
 pub use funding::wallet::{Balance, Claim, Wallet, WalletOptions};
 pub use ledger::reference_retention::{ForgottenReferences, ReferenceStatus};

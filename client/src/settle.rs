@@ -61,7 +61,7 @@ pub use swaps::SwapStep;
 pub use trade::Trade;
 
 /// The maximum number of concurrent lookups in one call, equal to the size of a page of proposals.
-const LOOKUPS_MAX: usize = 1_000;
+const CONCURRENT_LOOKUPS_MAX: usize = 1_000;
 
 fn to_millis(time: std::time::Duration) -> u64 {
     seams::saturating::millis(time)

@@ -93,7 +93,7 @@ struct LocalLedgerInner {
     restore_signal: watch::Sender<()>,
     /// The clock that delays outcomes according to a cost model, and its start time. With `None`, outcomes are not
     /// delayed.
-    cost_model_clock: Option<(Mutex<WorkClock>, Instant)>,
+    outcome_delay_clock: Option<(Mutex<WorkClock>, Instant)>,
 }
 
 impl LocalLedgerInner {
@@ -105,7 +105,7 @@ impl LocalLedgerInner {
     /// if there is no cost model.
     fn outcomes_due_at(&self, members: &[Bytes]) -> Instant {
         let now = Instant::now();
-        let Some((clock, started_at)) = &self.cost_model_clock else { return now };
+        let Some((clock, started_at)) = &self.outcome_delay_clock else { return now };
         let mut clock = clock.lock();
         let completion_offset =
             members.iter().map(|member| clock.take_in(now.duration_since(*started_at), Cost::of(member))).max();
@@ -117,17 +117,17 @@ impl LocalLedger {
     /// Creates an empty in-memory ledger with the given name.
     #[must_use]
     pub fn new(name: &str) -> Self {
-        Self::with_cost_model_clock(name, None)
+        Self::with_outcome_delay_clock(name, None)
     }
 
     /// Creates an empty ledger that delays outcomes according to a cost model, using `tokio`'s clock. Must be called on
     /// a Tokio runtime.
     #[must_use]
     pub fn with_costs(name: &str, model: CostModel) -> Self {
-        Self::with_cost_model_clock(name, Some((Mutex::new(WorkClock::new(model)), Instant::now())))
+        Self::with_outcome_delay_clock(name, Some((Mutex::new(WorkClock::new(model)), Instant::now())))
     }
 
-    fn with_cost_model_clock(name: &str, cost_model_clock: Option<(Mutex<WorkClock>, Instant)>) -> Self {
+    fn with_outcome_delay_clock(name: &str, cost_model_clock: Option<(Mutex<WorkClock>, Instant)>) -> Self {
         let identity = LedgerIdentity { cluster: ClusterId::of_name(name), group: 0 };
         let inner = LocalLedgerInner {
             blocked_readers: watch::Sender::new(None),
@@ -138,7 +138,7 @@ impl LocalLedger {
             state: Mutex::new(LocalLedgerState::new(identity)),
             applied_batch: watch::Sender::new(0),
             restore_signal: watch::Sender::new(()),
-            cost_model_clock,
+            outcome_delay_clock: cost_model_clock,
         };
         Self { inner: Arc::new(inner) }
     }
@@ -208,13 +208,13 @@ impl LocalLedger {
     /// Prunes all batches but the newest, with their outcomes, heads, proofs and references, as a real ledger does
     /// before protocol 7.
     pub fn prune_history(&self) {
-        self.inner.state().prune_history();
+        self.inner.state().prune_batches_and_references();
     }
 
     /// Prunes all batches but the newest, with their outcomes, heads and proofs. References are retained, which is a real
     /// ledger's default.
     pub fn prune_batches(&self) {
-        self.inner.state().prune_batches();
+        self.inner.state().prune_all_but_newest_batch();
     }
 
     /// Copies the ledger's current state, for [`Self::restore`].
@@ -250,12 +250,12 @@ impl LocalLedger {
     /// Requires valid read credentials for reads of transactions, holdings and events, and refuses the credentials of
     /// the `blocked` parties. Unlike a private ledger, the test ledger does not filter its responses.
     #[doc(hidden)]
-    pub fn require_credentials(&self, blocked: &[Party]) {
+    pub fn require_read_credentials(&self, blocked: &[Party]) {
         self.inner.blocked_readers.send_replace(Some(blocked.to_vec()));
     }
 
     /// Prunes the updates of all batches before `batch`.
     pub fn prune_before(&self, batch: u64) {
-        self.inner.state().prune_before(batch);
+        self.inner.state().prune_updates_before(batch);
     }
 }

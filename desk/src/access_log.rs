@@ -11,7 +11,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use desk_engine::{DeskFault, Instruction, disk_failed};
+use desk_engine::{DeskFault, Instruction, report_storage_failure};
 use ledger::TransactionId;
 use proto::Problem;
 use seams::sync::Mutex;
@@ -29,16 +29,16 @@ const UNAUTHENTICATED_PATH_BYTES_MAX: usize = 128;
 const METHOD_BYTES_MAX: usize = 16;
 /// How long the desk reports that it is not ready after a failed write to the access log. The state must expire by
 /// itself, because a desk that is not ready receives no requests, so no successful write would clear it.
-const NOT_READY_DURATION: Duration = Duration::from_secs(10);
+const NOT_READY_AFTER_WRITE_FAILURE: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct AccessLog {
     directory: PathBuf,
     /// The current date and its open log file, or `None` after a failed write.
-    current_file: Mutex<Option<(String, File)>>,
+    current_date_and_file: Mutex<Option<(String, File)>>,
     unauthenticated_requests: Mutex<UnauthenticatedRequests>,
     /// The time of the latest write to the access log if that write failed, and `None` otherwise.
-    failed_at: Mutex<Option<Instant>>,
+    write_failed_at: Mutex<Option<Instant>>,
 }
 
 /// Identifies a request and its sender in each line of the access log.
@@ -94,20 +94,20 @@ impl AccessLog {
         fs::create_dir_all(&directory).map_err(|fault| DeskFault::file(&directory, fault))?;
         Ok(Self {
             directory,
-            current_file: Mutex::default(),
+            current_date_and_file: Mutex::default(),
             unauthenticated_requests: Mutex::default(),
-            failed_at: Mutex::default(),
+            write_failed_at: Mutex::default(),
         })
     }
 
     pub(crate) fn write(&self, requester: &Requester, entry: &AccessEntry<'_>) -> Result<(), Problem> {
         let write_result = self.append(requester, entry);
-        *self.failed_at.lock() = write_result.is_err().then(Instant::now);
-        write_result.map_err(|fault| disk_failed("access log", fault))
+        *self.write_failed_at.lock() = write_result.is_err().then(Instant::now);
+        write_result.map_err(|fault| report_storage_failure("access log", fault))
     }
 
     pub(crate) fn has_failed_recently(&self) -> bool {
-        self.failed_at.lock().is_some_and(|at| at.elapsed() < NOT_READY_DURATION)
+        self.write_failed_at.lock().is_some_and(|at| at.elapsed() < NOT_READY_AFTER_WRITE_FAILURE)
     }
 
     /// Logs a request and its response status. Unauthenticated requests beyond the per-minute limit are only counted
@@ -149,7 +149,7 @@ impl AccessLog {
         let mut line = serde_json::to_vec(&AccessLine { time: &time, requester, entry })?;
         line.push(b'\n');
         let date = time.get(..DATE_LENGTH).unwrap_or_default();
-        let mut current_file = self.current_file.lock();
+        let mut current_file = self.current_date_and_file.lock();
         let (date, mut file) = match current_file.take().filter(|(file_date, _)| file_date == date) {
             Some(open) => open,
             None => (date.to_owned(), open_for_append(&self.directory.join(format!("{date}.jsonl")))?),

@@ -25,7 +25,7 @@ pub(crate) enum FetchedBatch {
 pub(crate) type TransactionWithOutcome = (OutcomeRecord, ReceivedTransaction);
 
 /// Streams every batch, starting at batch number `first`.
-pub(crate) async fn stream_from(
+pub(crate) async fn stream_batches_from(
     client: &Client,
     first: u64,
 ) -> Result<BoxStream<'static, Result<FetchedBatch, Problem>>, Problem> {
@@ -64,7 +64,7 @@ impl FetchedBatch {
 
     /// Returns the batch's transactions in log order. On a private ledger each transaction needs a separate request, so
     /// only the transactions selected by `should_fetch` are returned.
-    pub(crate) async fn transactions(
+    pub(crate) async fn load_transactions(
         self,
         client: &Client,
         should_fetch: fn(&OutcomeRecord) -> bool,

@@ -46,7 +46,7 @@ pub(crate) struct TransactionConflict {
     pub(crate) resource: ContendedResource,
     pub(crate) output: Option<OutputId>,
     /// The id of the winning transaction, while its signer has not yet been looked up.
-    unresolved_winner: Option<TransactionId>,
+    winning_transaction_to_look_up: Option<TransactionId>,
 }
 
 /// The resource that two transactions competed for.
@@ -105,14 +105,15 @@ impl ContentionScanner {
     }
 
     async fn scan_batches(&self, state: &mut ScanState, newest: u64) -> Result<(), Problem> {
-        let (mut batches, mut bytes) = (batches::stream_from(self.engine.client(), state.last_batch + 1).await?, 0);
+        let (mut batches, mut bytes) =
+            (batches::stream_batches_from(self.engine.client(), state.last_batch + 1).await?, 0);
         while state.last_batch < newest && bytes < SCAN_BYTES_MAX {
             let Some(batch) = batches.next().await.transpose()? else { break };
             let (number, length) = (batch.head().batch, batch.size_bytes());
             if batch.records().iter().any(is_rejected_by_conflict) {
                 state.conflicts.extend(conflicts_in_batch(
                     number,
-                    &batch.transactions(self.engine.client(), is_rejected_by_conflict).await?,
+                    &batch.load_transactions(self.engine.client(), is_rejected_by_conflict).await?,
                 ));
             }
             state.conflicts.drain(..state.conflicts.len().saturating_sub(CONFLICTS_MAX));
@@ -124,11 +125,16 @@ impl ContentionScanner {
 
     async fn resolve_winners(&self, state: &mut ScanState) -> Result<(), Problem> {
         for _ in 0..WINNER_LOOKUPS_MAX {
-            let Some(id) = state.conflicts.iter().rev().find_map(|conflict| conflict.unresolved_winner) else { break };
+            let Some(id) = state.conflicts.iter().rev().find_map(|conflict| conflict.winning_transaction_to_look_up)
+            else {
+                break;
+            };
             let bytes = self.engine.client().transaction(&id, Consistency::Local, true).await?.body;
             let winner = bytes.and_then(|bytes| first_signer(&ReceivedTransaction::decode(&bytes).ok()?));
-            for conflict in state.conflicts.iter_mut().filter(|conflict| conflict.unresolved_winner == Some(id)) {
-                (conflict.winner, conflict.unresolved_winner) = (winner, None);
+            for conflict in
+                state.conflicts.iter_mut().filter(|conflict| conflict.winning_transaction_to_look_up == Some(id))
+            {
+                (conflict.winner, conflict.winning_transaction_to_look_up) = (winner, None);
             }
         }
         Ok(())
@@ -153,7 +159,7 @@ fn conflicts_in_batch(batch: u64, transactions: &[TransactionWithOutcome]) -> Ve
             winner: signers.get(&winner).copied().flatten(),
             resource,
             output,
-            unresolved_winner: Some(winner).filter(|winner| !signers.contains_key(winner)),
+            winning_transaction_to_look_up: Some(winner).filter(|winner| !signers.contains_key(winner)),
         })
     });
     conflicts.collect()

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use client::Client;
 use client::trust::TrustFile;
-use desk_engine::{DeskFault, Engine, EngineOptions, KeyService, LocalDisk, ResultStore, StrategyChoice};
+use desk_engine::{ContentionStrategySettings, DeskFault, Engine, EngineOptions, KeyService, LocalDisk, ResultStore};
 use proto::{Problem, ProblemKind};
-use rest::{HttpFailure, IdempotencyKeys};
+use rest::{HttpFailure, IdempotencyCache};
 
 use crate::access_log::AccessLog;
 use crate::contention::ContentionScanner;
@@ -29,15 +29,15 @@ pub struct DeskOptions {
     /// The directory for the journal, outbox, tokens and access log. Only one desk can use it at a time.
     pub data_dir: PathBuf,
     /// The signing keys of the parties that the desk acts for.
-    pub keys: Arc<dyn KeyService>,
+    pub key_service: Arc<dyn KeyService>,
     /// The path of the address book, which maps names to parties and assets.
     pub address_book: PathBuf,
     /// The path of the file that contains the administrator's token. The file is created if it does not exist.
     pub token_file: PathBuf,
     /// The contention strategy that the desk uses to fund payments of each asset.
-    pub strategies: StrategyChoice,
+    pub strategies: ContentionStrategySettings,
     /// Whether to set the existing journal aside and rebuild it from the ledger.
-    pub new_journal: bool,
+    pub should_rebuild_journal: bool,
 }
 
 /// The desk service. It serves only health checks until [`Self::run`] has caught up with the ledger.
@@ -47,8 +47,8 @@ pub struct Desk {
     pub(crate) tokens: Arc<TokenStore>,
     pub(crate) sessions: Sessions,
     pub(crate) access_log: Arc<AccessLog>,
-    pub(crate) idempotency_keys: IdempotencyKeys,
-    pub(crate) results: Arc<ResultStore>,
+    pub(crate) idempotency_keys: IdempotencyCache,
+    pub(crate) result_store: Arc<ResultStore>,
     pub(crate) uploads: Uploads,
     pub(crate) counters: Arc<DeskCounters>,
     pub(crate) contention_scanner: ContentionScanner,
@@ -64,15 +64,22 @@ impl Desk {
     /// # Errors
     /// Fails if a file is unusable, another desk is using the data directory, or the strategy settings are invalid.
     pub fn open(client: Client, options: DeskOptions) -> Result<Arc<Self>, DeskFault> {
-        let DeskOptions { data_dir, keys, address_book, token_file, strategies, new_journal } = options;
+        let DeskOptions {
+            data_dir,
+            key_service: keys,
+            address_book,
+            token_file,
+            strategies,
+            should_rebuild_journal: new_journal,
+        } = options;
         let (tokens, access_log) = (data_dir.join(TOKENS_FILE), data_dir.join("access"));
         let (sessions, directory) = (data_dir.join("sessions.json"), data_dir.clone());
         let options = EngineOptions {
             disk: Arc::new(LocalDisk),
             data_dir,
-            keys,
-            address_book,
-            strategies,
+            key_service: keys,
+            address_book_path: address_book,
+            contention_strategies: strategies,
             rebuild_journal: new_journal,
         };
         // Open the engine first, because it creates and locks the data directory.
@@ -80,16 +87,16 @@ impl Desk {
         let tokens = Arc::new(TokenStore::open(tokens, &token_file)?);
         engine
             .instruction_service()
-            .set_token_hold_privileges(tokens.all().iter().map(|it| (it.name.clone(), it.hold_level())).collect());
-        if tokens.all().iter().any(|token| token.is_scoped) {
+            .set_token_hold_privileges(tokens.all().iter().map(|it| (it.name.clone(), it.hold_privilege())).collect());
+        if tokens.all().iter().any(|token| token.is_party_scoped) {
             engine.client().separate_counterparties();
         }
         Ok(Arc::new(Self {
             sessions: Sessions::open(sessions, &tokens, engine.client().now()),
             tokens,
             access_log: Arc::new(AccessLog::open(access_log)?),
-            idempotency_keys: IdempotencyKeys::default(),
-            results: ResultStore::open(&engine, &LocalDisk, &directory, new_journal)?,
+            idempotency_keys: IdempotencyCache::default(),
+            result_store: ResultStore::open(&engine, &LocalDisk, &directory, new_journal)?,
             uploads: Uploads::default(),
             counters: Arc::default(),
             contention_scanner: ContentionScanner::new(&engine),
@@ -115,7 +122,7 @@ impl Desk {
     async fn run_engine(&self) -> DeskFault {
         let Some(trust) = self.trust_watch.get() else { return Arc::clone(&self.engine).run().await };
         // Verify the ledger before the engine resubmits the transactions left by an earlier process.
-        if let Err(fault) = trust.until_trusted(&self.engine).await {
+        if let Err(fault) = trust.wait_until_ledger_verified(&self.engine).await {
             return fault;
         }
         tokio::select! {
@@ -142,15 +149,15 @@ impl Desk {
     /// Marks a journal from an earlier release as having no missing batches, at the operator's request. Call this after
     /// the desk has started.
     pub async fn assume_journal_complete(&self) -> Result<(), DeskFault> {
-        self.engine.journal().assume_history_complete().await.map_err(DeskFault::Journal)
+        self.engine.journal().assume_history_complete().await.map_err(DeskFault::JournalFailed)
     }
 
     /// Stores the outstanding settlement proofs and account movements before shutdown, because the ledger may prune
     /// them before the next start. Gives up after a few seconds.
-    pub async fn store_final_proofs(&self) {
+    pub async fn archive_proofs_before_shutdown(&self) {
         if self.engine.not_ready_reason().is_none() {
             let archive_future = futures::future::join(
-                self.engine.proofs().archive_all(),
+                self.engine.proof_archiver().archive_all(),
                 self.engine.statements().wait_until_all_recorded(),
             );
             drop(tokio::time::timeout(SHUTDOWN_ARCHIVE_TIMEOUT, archive_future).await);
@@ -158,7 +165,7 @@ impl Desk {
     }
 
     /// Waits until the desk has started and is ready to serve requests.
-    pub async fn until_started(&self) {
+    pub async fn wait_until_started(&self) {
         self.engine.wait_until_started().await;
     }
 

@@ -14,7 +14,7 @@ use client::{Client, KeySigner, Signer};
 use desk_engine::{DeskFault, INSTRUCTIONS_FILE, KeyService, PartyFiles, RESULTS_FILE};
 use ledger::policy::PublicKey;
 use seams::sync::Mutex;
-use service::lost_state::{LostState, StateInventory, check_losses_accepted};
+use service::lost_state::{LostPersistentState, StateInventory, check_operator_accepted_losses};
 
 use crate::desk::{Desk, DeskOptions};
 use crate::tokens::TOKENS_FILE;
@@ -30,10 +30,10 @@ const IRREPLACEABLE_FILES: [(&str, &str, &str); 2] = [
     (TOKENS_FILE, "tokens", "Only the administrator's token is then valid"),
 ];
 /// The prefix of the inventory line that records a signing key. The line has the form `key PARTY NAME`.
-const KEY_PREFIX: &str = "key ";
+const SIGNING_KEY_ENTRY_PREFIX: &str = "key ";
 /// The prefix of the inventory line `party-file PARTY NAME`. A party file lists a party's current keys. It is tracked
 /// separately from the founding key, because that key cannot make up for a lost party file.
-const PARTY_FILE_PREFIX: &str = "party-file ";
+const PARTY_FILE_ENTRY_PREFIX: &str = "party-file ";
 
 type SignersByName = BTreeMap<String, Arc<dyn Signer>>;
 
@@ -49,31 +49,34 @@ impl Desk {
         options: DeskOptions,
         accept_lost: Option<&str>,
     ) -> Result<Arc<Self>, DeskFault> {
-        let (directory, signers) = (options.data_dir.clone(), options.keys.signers()?);
+        let (directory, signers) = (options.data_dir.clone(), options.key_service.signers()?);
         let inventory = StateInventory::in_directory(&directory);
         let mut party_files = BTreeSet::new();
-        for (name, file) in options.keys.party_files()? {
+        for (name, file) in options.key_service.party_files()? {
             let file = file?;
-            party_files.extend(has_any_listed_key(&*options.keys, &file).then(|| party_file_entry(&name, &file)));
+            party_files
+                .extend(has_any_listed_key(&*options.key_service, &file).then(|| party_file_entry(&name, &file)));
         }
         let lost_state =
             find_lost_state(&inventory, &directory, &signers, &party_files).map_err(data_directory_fault)?;
-        check_losses_accepted(&lost_state, accept_lost)
+        check_operator_accepted_losses(&lost_state, accept_lost)
             .map_err(|fault| DeskFault::InvalidSettings(fault.to_string()))?;
 
         let key_entries: Vec<String> =
             signers.iter().map(|(name, signer)| key_entry(name, &**signer)).chain(party_files.clone()).collect();
         let keys = Arc::new(InventoryKeyService {
-            service: options.keys,
+            service: options.key_service,
             signers,
             party_files: Mutex::new(party_files),
             inventory: inventory.clone(),
         });
-        let desk = Self::open(client, DeskOptions { keys, ..options })?;
+        let desk = Self::open(client, DeskOptions { key_service: keys, ..options })?;
         let files = IRREPLACEABLE_FILES.map(|(file, ..)| file.to_owned());
         let update_result = inventory.update(|entries| {
             entries.retain(|entry| {
-                !entry.starts_with(KEY_PREFIX) && !entry.starts_with(PARTY_FILE_PREFIX) && !files.contains(entry)
+                !entry.starts_with(SIGNING_KEY_ENTRY_PREFIX)
+                    && !entry.starts_with(PARTY_FILE_ENTRY_PREFIX)
+                    && !files.contains(entry)
             });
             entries.extend(files.iter().filter(|file| directory.join(file).exists()).chain(&key_entries).cloned());
         });
@@ -86,7 +89,7 @@ fn find_lost_state(
     directory: &Path,
     signers: &SignersByName,
     party_files: &BTreeSet<String>,
-) -> io::Result<Vec<LostState>> {
+) -> io::Result<Vec<LostPersistentState>> {
     let mut entries = inventory.entries()?;
     // If the results file exists, require the instructions file too. This detects a loss in directories from older
     // releases, which wrote no inventory but always created the instructions file first.
@@ -96,22 +99,24 @@ fn find_lost_state(
     let files = IRREPLACEABLE_FILES
         .into_iter()
         .filter(|(file, ..)| entries.contains(*file) && is_missing(&directory.join(file)));
-    let files = files.map(|(file, name, consequence)| LostState {
+    let files = files.map(|(file, name, consequence)| LostPersistentState {
         name,
         description: format!("the file {}", directory.join(file).display()),
         consequence,
     });
     // Match keys by party, because a key file may be renamed.
     let parties: BTreeSet<String> = signers.values().map(|signer| signer.party().to_string()).collect();
-    let (present, expected) =
-        (names_by_party(party_files, PARTY_FILE_PREFIX), names_by_party(&entries, PARTY_FILE_PREFIX));
-    let mut keys = names_by_party(&entries, KEY_PREFIX);
+    let (present, expected) = (
+        names_by_party(party_files, PARTY_FILE_ENTRY_PREFIX),
+        names_by_party(&entries, PARTY_FILE_ENTRY_PREFIX),
+    );
+    let mut keys = names_by_party(&entries, SIGNING_KEY_ENTRY_PREFIX);
     keys.retain(|party, _| !parties.contains(*party) && !present.contains_key(party) && !expected.contains_key(party));
     let keys = keys.iter().map(|(party, name)| format!("the key {name}.key of party {party}"));
     let lost_party_files = expected.iter().filter(|(party, _)| !present.contains_key(*party));
     let lost_party_files = lost_party_files
         .map(|(party, name)| format!("the party file {name}.party of party {party}, or all of its keys"));
-    let keys = keys.chain(lost_party_files).map(|description| LostState {
+    let keys = keys.chain(lost_party_files).map(|description| LostPersistentState {
         name: "keys",
         description,
         consequence: "The desk then cannot move the funds of a party whose key is missing",
@@ -131,7 +136,7 @@ fn has_any_listed_key(service: &dyn KeyService, file: &PartyFile) -> bool {
 }
 
 fn party_file_entry(name: &str, file: &PartyFile) -> String {
-    format!("{PARTY_FILE_PREFIX}{} {name}", file.party)
+    format!("{PARTY_FILE_ENTRY_PREFIX}{} {name}", file.party)
 }
 
 /// Returns whether a file is absent or empty, since SQLite would treat an empty file as a new database. Other errors
@@ -141,7 +146,7 @@ fn is_missing(file: &Path) -> bool {
 }
 
 fn key_entry(name: &str, signer: &dyn Signer) -> String {
-    format!("{KEY_PREFIX}{} {name}", signer.party())
+    format!("{SIGNING_KEY_ENTRY_PREFIX}{} {name}", signer.party())
 }
 
 fn data_directory_fault(error: io::Error) -> DeskFault {

@@ -68,7 +68,7 @@ impl Metrics for DeskMetrics {
             engine.follower().last_written_batch(),
         )?;
         let help = "Parties that the desk follows whose keys a pending recovery will replace";
-        writer.gauge("desk_pending_recoveries", help, policies.alerted_party_count(PolicyAlert::RecoveryPending))?;
+        writer.gauge("desk_pending_recoveries", help, policies.alerted_party_count(PolicyAlert::KeyRecoveryPending))?;
         let help = "Parties that the desk cannot act for because it lacks their current keys or marker secret";
         writer.gauge("desk_blocked_parties", help, policies.alerted_party_count(PolicyAlert::KeysUnusable))?;
         let help = "Time since the desk last received a batch or confirmed that it is current";

@@ -26,7 +26,7 @@ pub(crate) struct NodeWatch {
 struct WatchedNodes {
     probed_at: Option<Instant>,
     /// The id of the node that last responded at each endpoint.
-    node_by_endpoint: BTreeMap<usize, u64>,
+    node_id_by_endpoint_index: BTreeMap<usize, u64>,
     unresponsive_nodes: Vec<u64>,
 }
 
@@ -71,12 +71,14 @@ impl WatchedNodes {
     /// Records which node responded at each endpoint, and updates the list of unresponsive members. A member is not
     /// listed if it may have gone unprobed because the desk has no endpoint for it.
     fn record_probe(&mut self, responders: &[Option<u64>], members: Option<BTreeSet<u64>>) {
-        self.node_by_endpoint
+        self.node_id_by_endpoint_index
             .extend(responders.iter().enumerate().filter_map(|(endpoint, node)| Some((endpoint, (*node)?))));
-        let members = members.unwrap_or_else(|| self.node_by_endpoint.values().copied().collect());
+        let members = members.unwrap_or_else(|| self.node_id_by_endpoint_index.values().copied().collect());
         let may_reach_all = responders.len() >= members.len() && responders.contains(&None);
         let has_stopped_responding = |node: &u64| {
-            self.node_by_endpoint.iter().any(|(endpoint, last)| last == node && responders[*endpoint].is_none())
+            self.node_id_by_endpoint_index
+                .iter()
+                .any(|(endpoint, last)| last == node && responders[*endpoint].is_none())
         };
         let missing = members.into_iter().filter(|node| !responders.contains(&Some(*node)));
         self.unresponsive_nodes = missing.filter(|node| may_reach_all || has_stopped_responding(node)).collect();

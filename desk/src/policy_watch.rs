@@ -24,8 +24,8 @@ type PolicyBackupFault = Box<dyn Error + Send + Sync>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PolicyAlert {
-    RecoveryPending,
-    RolledBack,
+    KeyRecoveryPending,
+    ChangesRolledBack,
     KeysUnusable,
     BackupFailed,
 }
@@ -34,12 +34,12 @@ pub(crate) enum PolicyAlert {
 /// health endpoint is unauthenticated.
 const HEALTH_CONDITIONS: [(PolicyAlert, &str, &str); 4] = [
     (
-        PolicyAlert::RecoveryPending,
+        PolicyAlert::KeyRecoveryPending,
         "recovery_pending",
         "a recovery will replace a party's keys unless it is vetoed",
     ),
     (
-        PolicyAlert::RolledBack,
+        PolicyAlert::ChangesRolledBack,
         "policy_rolled_back",
         "the ledger has lost changes to a party's signing policy",
     ),
@@ -85,7 +85,7 @@ impl PolicyWatch {
                 tracing::warn!(fault, "an HSM is unavailable");
             }
             for status in &*statuses {
-                self.set_alert(status.party, PolicyAlert::RecoveryPending, recovery_warning(engine, status));
+                self.set_alert(status.party, PolicyAlert::KeyRecoveryPending, recovery_warning(engine, status));
                 self.set_alert(status.party, PolicyAlert::KeysUnusable, engine.names().blocked_reason(&status.party));
             }
             for status in &*statuses {
@@ -123,7 +123,7 @@ impl PolicyWatch {
                  have replaced them, or they are an attacker's, see docs/desk/operations.md#discard-lost-changes"
             )
         });
-        self.set_alert(party, PolicyAlert::RolledBack, rollback);
+        self.set_alert(party, PolicyAlert::ChangesRolledBack, rollback);
         let failure =
             backup_result.as_ref().err().map(|fault| format!("the policy changes of {name} cannot be stored: {fault}"));
         self.set_alert(party, PolicyAlert::BackupFailed, failure);

@@ -24,7 +24,7 @@ pub(crate) struct Principal {
     counters: Arc<DeskCounters>,
     /// The store for the caller's failed instructions. `None` while executing a trade file, whose results are recorded
     /// per line instead.
-    results: Option<Arc<ResultStore>>,
+    result_store: Option<Arc<ResultStore>>,
 }
 
 impl Principal {
@@ -35,17 +35,17 @@ impl Principal {
             tokens: Arc::clone(&desk.tokens),
             access_log: Arc::clone(&desk.access_log),
             counters: Arc::clone(&desk.counters),
-            results: Some(Arc::clone(&desk.results)),
+            result_store: Some(Arc::clone(&desk.result_store)),
         }
     }
 
     /// Returns a copy of this principal for executing a trade file. The copy does not record failed instructions,
     /// because a file's results are recorded per line.
-    pub(crate) fn for_file(&self) -> Arc<Self> {
-        Arc::new(Self { results: None, ..self.clone() })
+    pub(crate) fn clone_for_trade_file(&self) -> Arc<Self> {
+        Arc::new(Self { result_store: None, ..self.clone() })
     }
 
-    pub(crate) fn result_owner(&self) -> RequestSender {
+    pub(crate) fn to_request_sender(&self) -> RequestSender {
         RequestSender { name: self.token.name.clone(), visibility: self.token.visibility() }
     }
 
@@ -61,16 +61,18 @@ impl Principal {
 }
 
 impl Caller for Principal {
-    fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem> {
+    fn record_instruction_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem> {
         self.log(&AccessEntry::Instruction { index, instruction })
     }
 
-    fn record_change(&self, change: &str, new_value: serde_json::Value) -> Result<(), Problem> {
+    fn record_requested_change(&self, change: &str, new_value: serde_json::Value) -> Result<(), Problem> {
         self.log(&AccessEntry::Change { what: change, to: new_value })
     }
 
     fn record_refusal(&self, request: &QueuedRequest, error: &EngineError) {
-        self.results.iter().for_each(|results| results.record_queueing_failure(&self.result_owner(), request, error));
+        self.result_store
+            .iter()
+            .for_each(|results| results.record_queueing_failure(&self.to_request_sender(), request, error));
     }
 
     fn name(&self) -> &str {
@@ -78,7 +80,7 @@ impl Caller for Principal {
     }
 
     fn hold_privilege(&self) -> HoldPrivilege {
-        self.token.hold_level()
+        self.token.hold_privilege()
     }
 
     fn check_still_valid(&self) -> Result<(), Problem> {
@@ -97,13 +99,18 @@ impl Caller for Principal {
         self.token.check_may_deliver(party, legs)
     }
 
-    fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>) {
+    fn record_instruction_result(
+        &self,
+        index: usize,
+        instruction: &Instruction,
+        result: Result<TransactionId, &EngineError>,
+    ) {
         self.counters.record_instruction(&result);
         // Ignore a failed write to the access log. The failure is already reported, and must not change the
         // instruction's outcome.
         drop(self.log(&AccessEntry::instruction_result(index, instruction, result.map_err(EngineError::code))));
-        if let (Err(error), Some(results)) = (result, &self.results) {
-            results.record_failure(&self.result_owner(), instruction, error);
+        if let (Err(error), Some(results)) = (result, &self.result_store) {
+            results.record_failure(&self.to_request_sender(), instruction, error);
         }
     }
 }

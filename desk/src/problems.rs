@@ -1,7 +1,7 @@
 //! Converts the engine's errors to HTTP error responses, including the errors in a file's line reports.
 
-use desk_engine::{EngineError, FileFault, FileSumView, InterpretationReport, LineReport, QueuedView, SettlementView};
-use proto::problem::{REPORT_BYTES_MAX, codes, shorten_message};
+use desk_engine::{EngineError, FieldMappingReport, FileFault, FileSumView, LineReport, QueuedView, SettlementView};
+use proto::problem::{ERROR_LIST_BYTES_MAX, codes, shorten_message};
 use rest::{HttpFailure, ProblemDetails, ViolationView};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -12,7 +12,7 @@ pub(crate) fn http_failure(error: EngineError) -> HttpFailure {
         EngineError::Rejected(rejection) => (*rejection).into(),
         EngineError::InsufficientFunds(_)
         | EngineError::ValidityTooLong(_)
-        | EngineError::NotSent(_)
+        | EngineError::TransactionNotSent(_)
         | EngineError::NoKey(_)
         | EngineError::ReferenceTaken(_)
         | EngineError::NotProposed(_)
@@ -30,17 +30,17 @@ pub(crate) fn http_failure(error: EngineError) -> HttpFailure {
 pub fn file_failure(fault: FileFault) -> HttpFailure {
     let detail = fault.to_string();
     match fault {
-        FileFault::Failed(error) => http_failure(error),
+        FileFault::ProcessingFailed(error) => http_failure(error),
         FileFault::Ambiguous(ambiguity) => {
             let detail =
-                ambiguity.interpretation_report.iter().fold(detail, |detail, reading| format!("{detail}. {reading}"));
+                ambiguity.field_mapping_report.iter().fold(detail, |detail, reading| format!("{detail}. {reading}"));
             let violations = ambiguity.questions.iter().map(|question| ViolationView {
-                field: question.option.to_owned(),
-                description: shorten_message(question.to_string(), REPORT_BYTES_MAX),
+                field: question.resolving_option_name.to_owned(),
+                description: shorten_message(question.to_string(), ERROR_LIST_BYTES_MAX),
             });
             ProblemDetails {
                 violations: violations.collect(),
-                ..ProblemDetails::from_code(codes::FILE_AMBIGUOUS, detail)
+                ..ProblemDetails::from_code(codes::TRADE_FILE_AMBIGUOUS, detail)
             }
             .into()
         }
@@ -113,10 +113,10 @@ struct ReadColumn {
     meaning: &'static str,
 }
 
-impl From<InterpretationReport> for ColumnsView {
-    fn from(reading: InterpretationReport) -> Self {
-        let InterpretationReport {
-            used_fields: read,
+impl From<FieldMappingReport> for ColumnsView {
+    fn from(reading: FieldMappingReport) -> Self {
+        let FieldMappingReport {
+            used_fields_with_meanings: read,
             ignored_fields: not_read,
             mapping_name: mapping,
             sheet,
@@ -130,17 +130,17 @@ impl From<InterpretationReport> for ColumnsView {
 
 impl From<LineReport> for LineReportView {
     fn from(report: LineReport) -> Self {
-        let (status, local_only) = (report.status_name(), report.local_only);
+        let (status, local_only) = (report.status_name(), report.is_change_local_to_desk);
         let LineReport {
-            line,
+            line_number: line,
             reference,
             description: understood,
             instruction,
             settlement,
             warnings,
             error,
-            interpretation_report: reading,
-            sums,
+            column_interpretation: reading,
+            file_totals: sums,
             ..
         } = report;
         let columns = reading.map(|reading| (*reading).into());

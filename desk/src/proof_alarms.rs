@@ -42,16 +42,20 @@ impl ProofAlarms {
     /// Adds a health warning if a prover disputes a batch or cannot decide a batch. The prover's reason is omitted,
     /// because it may quote transactions and the health endpoint is unauthenticated.
     pub(crate) fn check_health(&self, report: &mut HealthReport) {
-        const REMEDY: &str = "Settlement continues. Ask the ledger's operator to follow docs/runbooks/proof-alarms.md";
+        const REMEDY_MESSAGE: &str =
+            "Settlement continues. Ask the ledger's operator to follow docs/runbooks/proof-alarms.md";
         let provers = self.0.borrow();
         let refutation_warning = provers.iter().find_map(|prover| {
             let (batch, _) = prover.alarm.as_ref().filter(|(_, reason)| !reason.starts_with("INCONCLUSIVE"))?;
-            Some(format!("prover {} disputes batch {batch}, so the ledger may be incorrect. {REMEDY}", prover.key))
+            Some(format!(
+                "prover {} disputes batch {batch}, so the ledger may be incorrect. {REMEDY_MESSAGE}",
+                prover.key
+            ))
         });
         report.add_warning("proof_refuted", refutation_warning);
         let inconclusive = provers.iter().find(|prover| prover.inconclusive > 0).map(|prover| {
             format!(
-                "prover {} could not decide a batch, so settlement proofs may lack attestations. {REMEDY}",
+                "prover {} could not decide a batch, so settlement proofs may lack attestations. {REMEDY_MESSAGE}",
                 prover.key
             )
         });

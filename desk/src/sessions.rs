@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use desk_engine::disk_failed;
+use desk_engine::report_storage_failure;
 use ledger::LogTime;
 use proto::Problem;
 use seams::sync::Mutex;
@@ -36,7 +36,7 @@ type SessionTable = BTreeMap<String, StoredSession>;
 pub(crate) struct Sessions {
     /// The path of the session file. Its lock serialises changes to the table.
     file: Mutex<PathBuf>,
-    table: watch::Sender<SessionTable>,
+    by_secret_hash: watch::Sender<SessionTable>,
     tokens: Arc<TokenStore>,
 }
 
@@ -47,7 +47,8 @@ impl Sessions {
             tracing::warn!(%fault, file = %file.display(), "cannot read the session file, so all web UI users must sign in again");
             SessionTable::new()
         });
-        let sessions = Self { file: Mutex::new(file), table: watch::Sender::new(table), tokens: Arc::clone(tokens) };
+        let sessions =
+            Self { file: Mutex::new(file), by_secret_hash: watch::Sender::new(table), tokens: Arc::clone(tokens) };
         // Remove the sessions that have expired or whose token was revoked. Ignore a failure, which is already logged.
         drop(sessions.end(&[], now));
         sessions
@@ -55,7 +56,7 @@ impl Sessions {
 
     /// Returns the access token for a session secret, or `None` if the session has ended.
     pub(crate) fn token(&self, session_secret: &str, now: LogTime) -> Option<Arc<AccessToken>> {
-        let table = self.table.borrow();
+        let table = self.by_secret_hash.borrow();
         self.tokens.find_by_hash(
             &table.get(&hash_secret(session_secret)).filter(|session| now.unix_millis() < session.until)?.token,
         )
@@ -91,7 +92,7 @@ impl Sessions {
         change: impl FnOnce(&mut SessionTable),
     ) -> Result<(), Problem> {
         let file = self.file.lock();
-        let mut table = self.table.borrow().clone();
+        let mut table = self.by_secret_hash.borrow().clone();
         for session_secret in ended {
             table.remove(&hash_secret(session_secret));
         }
@@ -99,17 +100,17 @@ impl Sessions {
             now.unix_millis() < session.until && self.tokens.find_by_hash(&session.token).is_some()
         });
         change(&mut table);
-        if table == *self.table.borrow() {
+        if table == *self.by_secret_hash.borrow() {
             return Ok(());
         }
         let text = serde_json::to_vec(&table).expect("the keys are strings");
         // Update the in-memory table first, so that a session ends in this process even if the write fails.
-        self.table.send_replace(table);
+        self.by_secret_hash.send_replace(table);
         seams::files::replace_with_mode(&file, &text, 0o600).map_err(|fault| {
             // Delete the outdated session file, so that ended sessions are not restored after a restart. Deleting works
             // even on a full disk.
             drop(fs::remove_file(&*file));
-            disk_failed("session file", fault)
+            report_storage_failure("session file", fault)
         })
     }
 }

@@ -165,7 +165,7 @@ pub(crate) struct StatementReport {
     /// The assets that appear in the statement, in alphabetical order.
     pub(crate) assets: Vec<AssetType>,
     /// The decimals and display name of each asset.
-    asset_formats: BTreeMap<AssetType, (u8, String)>,
+    decimals_and_name_by_asset: BTreeMap<AssetType, (u8, String)>,
     address_book: Arc<AddressBook>,
     zone: DeskTimeZone,
     /// The log positions of the transactions that contain netted movements.
@@ -192,7 +192,7 @@ impl StatementReport {
         Ok(Self {
             statement,
             assets,
-            asset_formats: units,
+            decimals_and_name_by_asset: units,
             address_book: book,
             zone,
             netted_transactions: netted_log_positions,
@@ -252,7 +252,7 @@ impl StatementReport {
 
     /// Returns the explanatory notes to print on the statement. They mention pruned batches, netted movements, and
     /// where the next part begins if the statement is partial.
-    pub(crate) fn remarks(&self) -> Vec<String> {
+    pub(crate) fn explanatory_remarks(&self) -> Vec<String> {
         let Statement { from, to, gaps, has_more, .. } = &self.statement;
         let gap_remark = |MovementGap { from: first, until, .. }: &MovementGap| {
             let effect = match *from <= first.time && until.time < *to {
@@ -277,7 +277,7 @@ impl StatementReport {
     }
 
     pub(crate) fn format_amount(&self, asset: &AssetType, units: MinorUnits) -> String {
-        with_decimals(&units, self.asset_formats[asset].0)
+        with_decimals(&units, self.decimals_and_name_by_asset[asset].0)
     }
 
     /// Returns the statement's opening and closing balances of `asset`, in that order.
@@ -304,8 +304,9 @@ impl StatementReport {
         let Statement { party, from, to, head, gaps, has_more, .. } = &self.statement;
         let funds = |asset: &AssetType, funds: AssetBalance| {
             let parts = [funds.total(), funds.free, funds.locked];
-            let [total, free, locked] =
-                parts.map(|units| format!("{} {}", self.format_amount(asset, units), self.asset_formats[asset].1));
+            let [total, free, locked] = parts.map(|units| {
+                format!("{} {}", self.format_amount(asset, units), self.decimals_and_name_by_asset[asset].1)
+            });
             let [minor_units, free_minor_units, locked_minor_units] = parts.map(|units| units.to_string());
             FundsView { total, free, locked, minor_units, free_minor_units, locked_minor_units }
         };
@@ -354,12 +355,12 @@ impl StatementReport {
                 self.opening_and_closing_balances(asset).map(|held| self.format_balance(asset, held));
             let lines = lines.remove(asset).unwrap_or_default().into_iter();
             FormattedAccount {
-                asset: self.asset_formats[asset].1.clone(),
+                asset: self.decimals_and_name_by_asset[asset].1.clone(),
                 symbol: asset.symbol.to_string(),
-                identifier: asset.to_string(),
-                opening,
+                asset_id: asset.to_string(),
+                opening_balance: opening,
                 movements: lines.map(|(posting, moved, total)| self.format_movement(posting, moved, total)).collect(),
-                closing,
+                closing_balance: closing,
             }
         };
         let span = |from: LogTime, to| [from.min(last_millisecond_before(to)), last_millisecond_before(to)];
@@ -373,16 +374,16 @@ impl StatementReport {
                 .to_owned()
         });
         FormattedStatement {
-            dates: span(*from, *to).map(|time| self.zone.date_at(time).to_string()),
-            page: StatementPage { id: page.statement_id, number: page.page_number, period },
+            opening_and_closing_dates: span(*from, *to).map(|time| self.zone.date_at(time).to_string()),
+            page: StatementPage { id: page.statement_id, number: page.page_number, period_start_and_end: period },
             party: self.address_book.party_text(party),
             address: party.address(),
             opening_time: format_rfc3339(*from),
             closing_time: format_rfc3339(*to),
             head: self.format_head(),
             accounts: self.assets.iter().map(account).collect(),
-            remarks: self.remarks().into_iter().chain(warning).collect(),
-            has_more: *has_more,
+            remarks: self.explanatory_remarks().into_iter().chain(warning).collect(),
+            has_more_pages: *has_more,
         }
     }
 
@@ -399,7 +400,7 @@ impl StatementReport {
     fn format_balance(&self, asset: &AssetType, funds: AssetBalance) -> FormattedBalance {
         let [total, free, locked] =
             [funds.total(), funds.free, funds.locked].map(|units| self.format_amount(asset, units));
-        FormattedBalance { total, free, locked }
+        FormattedBalance { total, available: free, locked }
     }
 
     fn format_movement(
@@ -428,8 +429,8 @@ impl StatementReport {
             local_time: self.zone.format_rfc3339(posting.time),
             is_netted: self.is_netted(posting),
             time: format_rfc3339(posting.time),
-            change: self.format_balance(&movement_to_format.asset, movement_to_format.change),
-            balance: self.format_amount(&movement_to_format.asset, total),
+            balance_change: self.format_balance(&movement_to_format.asset, movement_to_format.change),
+            running_balance: self.format_amount(&movement_to_format.asset, total),
             reference: movement_to_format.reference.as_ref().map(ToString::to_string).unwrap_or_default(),
             counterparty: movement_to_format
                 .counterparty
@@ -440,7 +441,7 @@ impl StatementReport {
                 .as_ref()
                 .map(ToString::to_string)
                 .unwrap_or_default(),
-            other_leg: against,
+            other_leg_symbol_and_amount: against,
             transaction: posting.transaction.map(|id| id.to_string()).unwrap_or_default(),
             log_position: posting.sequence.get(),
             batch: posting.batch,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use client::AddressBook;
-use desk_engine::{DeskFault, HoldPrivilege, Visibility, disk_failed};
+use desk_engine::{DeskFault, HoldPrivilege, Visibility, report_storage_failure};
 use ledger::{AssetType, Leg, Party, Quantity};
 use proto::problem::codes::NAME_TAKEN;
 use proto::{Problem, ProblemKind};
@@ -41,12 +41,12 @@ pub(crate) struct AccessToken {
     pub(crate) name: String,
     pub(crate) rights: BTreeSet<TokenRight>,
     /// The parties that the token may act for, or `None` for all parties.
-    pub(crate) parties: Option<BTreeSet<Party>>,
+    pub(crate) permitted_parties: Option<BTreeSet<Party>>,
     /// Whether the token is party-scoped, so that it sees only the activity of `parties`.
-    pub(crate) is_scoped: bool,
+    pub(crate) is_party_scoped: bool,
     /// The maximum quantity of each asset that one instruction may deliver. Unlisted assets are forbidden, and `None`
     /// means no limits.
-    pub(crate) limits: Option<BTreeMap<AssetType, Quantity>>,
+    pub(crate) delivery_limits_by_asset: Option<BTreeMap<AssetType, Quantity>>,
 }
 
 impl AccessToken {
@@ -56,12 +56,16 @@ impl AccessToken {
     }
 
     pub(crate) fn check_may_act_for(&self, party: &Party) -> Result<(), Problem> {
-        let is_permitted = self.parties.as_ref().is_none_or(|parties| parties.contains(party));
+        let is_permitted = self.permitted_parties.as_ref().is_none_or(|parties| parties.contains(party));
         self.require_permission(is_permitted, || "may not act for this party".to_owned())
     }
 
     pub(crate) fn visibility(&self) -> Visibility {
-        if self.is_scoped { Visibility::scoped_to(self.parties.clone().unwrap_or_default()) } else { Visibility::ALL }
+        if self.is_party_scoped {
+            Visibility::scoped_to(self.permitted_parties.clone().unwrap_or_default())
+        } else {
+            Visibility::ALL
+        }
     }
 
     /// Fails if the token may not see the party's balances.
@@ -71,7 +75,7 @@ impl AccessToken {
 
     /// Fails if the party's total payments in `legs` exceed the token's limits.
     pub(crate) fn check_may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
-        let Some(limits) = &self.limits else { return Ok(()) };
+        let Some(limits) = &self.delivery_limits_by_asset else { return Ok(()) };
         let mut remaining = limits.clone();
         for Leg { asset, quantity, .. } in legs.iter().filter(|leg| leg.payer == *party) {
             let rest = remaining
@@ -87,8 +91,8 @@ impl AccessToken {
         Ok(())
     }
 
-    pub(crate) fn hold_level(&self) -> HoldPrivilege {
-        match &self.parties {
+    pub(crate) fn hold_privilege(&self) -> HoldPrivilege {
+        match &self.permitted_parties {
             _ if self.rights.contains(&TokenRight::Administer) => HoldPrivilege::Administrator,
             None => HoldPrivilege::Desk,
             Some(_) => HoldPrivilege::Party,
@@ -130,7 +134,7 @@ type TokenTable = BTreeMap<String, Arc<AccessToken>>;
 pub(crate) struct TokenStore {
     /// The path of the token file. Its lock serialises changes to the table.
     file: Mutex<PathBuf>,
-    table: watch::Sender<TokenTable>,
+    tokens_by_secret_hash: watch::Sender<TokenTable>,
 }
 
 impl TokenStore {
@@ -139,10 +143,15 @@ impl TokenStore {
         let secret =
             load_or_create_admin_secret(admin_token_file).map_err(|fault| DeskFault::file(admin_token_file, fault))?;
         let rights = [TokenRight::See, TokenRight::Settle, TokenRight::Administer].into();
-        let token =
-            AccessToken { name: ADMIN_TOKEN_NAME.to_owned(), rights, parties: None, is_scoped: false, limits: None };
+        let token = AccessToken {
+            name: ADMIN_TOKEN_NAME.to_owned(),
+            rights,
+            permitted_parties: None,
+            is_party_scoped: false,
+            delivery_limits_by_asset: None,
+        };
         table.insert(hash_secret(&secret), Arc::new(token));
-        Ok(Self { file: Mutex::new(file), table: watch::Sender::new(table) })
+        Ok(Self { file: Mutex::new(file), tokens_by_secret_hash: watch::Sender::new(table) })
     }
 
     pub(crate) fn find_by_secret(&self, secret: &str) -> Option<Arc<AccessToken>> {
@@ -150,17 +159,17 @@ impl TokenStore {
     }
 
     pub(crate) fn find_by_hash(&self, hash: &str) -> Option<Arc<AccessToken>> {
-        self.table.borrow().get(hash).cloned()
+        self.tokens_by_secret_hash.borrow().get(hash).cloned()
     }
 
     /// Refuses a token that was revoked after its request began.
     pub(crate) fn check_not_revoked(&self, token: &Arc<AccessToken>) -> Result<(), Problem> {
-        let is_valid = self.table.borrow().values().any(|existing| Arc::ptr_eq(existing, token));
+        let is_valid = self.tokens_by_secret_hash.borrow().values().any(|existing| Arc::ptr_eq(existing, token));
         if is_valid { Ok(()) } else { Err(Problem::new(ProblemKind::Unauthenticated, "the token has been revoked")) }
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<AccessToken>> {
-        let mut tokens: Vec<_> = self.table.borrow().values().cloned().collect();
+        let mut tokens: Vec<_> = self.tokens_by_secret_hash.borrow().values().cloned().collect();
         tokens.sort_by(|one, other| one.name.cmp(&other.name));
         tokens
     }
@@ -199,10 +208,10 @@ impl TokenStore {
 
     fn update_table(&self, change: impl FnOnce(&mut TokenTable) -> Result<(), HttpFailure>) -> Result<(), HttpFailure> {
         let file = self.file.lock();
-        let mut table = self.table.borrow().clone();
+        let mut table = self.tokens_by_secret_hash.borrow().clone();
         change(&mut table)?;
-        write_tokens(&file, &table).map_err(|fault| disk_failed("token file", fault))?;
-        self.table.send_replace(table);
+        write_tokens(&file, &table).map_err(|fault| report_storage_failure("token file", fault))?;
+        self.tokens_by_secret_hash.send_replace(table);
         let (inventory, entry) = StateInventory::for_path(&file);
         crate::inventory::add_to_inventory(&inventory, &entry);
         Ok(())
@@ -257,7 +266,16 @@ fn read_tokens(file: &Path) -> Result<TokenTable, Box<dyn std::error::Error>> {
         let parties = parties.map(|parties| parties.iter().map(|party| keys.party(party)).collect()).transpose()?;
         let limit = |(asset, units): (String, i128)| keys.asset(&asset).map(|asset| (asset, Quantity::new(units)));
         let limits = limits.map(|limits| limits.into_iter().map(limit).collect()).transpose()?;
-        table.insert(blake3, Arc::new(AccessToken { name, rights, parties, is_scoped, limits }));
+        table.insert(
+            blake3,
+            Arc::new(AccessToken {
+                name,
+                rights,
+                permitted_parties: parties,
+                is_party_scoped: is_scoped,
+                delivery_limits_by_asset: limits,
+            }),
+        );
     }
     Ok(table)
 }
@@ -269,9 +287,9 @@ fn write_tokens(file: &Path, table: &TokenTable) -> io::Result<()> {
             name: token.name.clone(),
             blake3: hash.clone(),
             rights: token.rights.clone(),
-            parties: token.parties.as_ref().map(|parties| parties.iter().map(Party::to_string).collect()),
-            confined: token.is_scoped,
-            limits: token.limits.as_ref().map(|limits| limits.iter().map(limit).collect()),
+            parties: token.permitted_parties.as_ref().map(|parties| parties.iter().map(Party::to_string).collect()),
+            confined: token.is_party_scoped,
+            limits: token.delivery_limits_by_asset.as_ref().map(|limits| limits.iter().map(limit).collect()),
         });
     let content = serde_json::to_vec_pretty(&stored_tokens.collect::<Vec<_>>())?;
     match file.exists() {

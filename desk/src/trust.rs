@@ -34,16 +34,16 @@ impl TrustWatch {
     }
 
     /// Returns the trust file, as updated by the most recent check of the ledger.
-    pub(crate) fn file(&self) -> Arc<TrustFile> {
+    pub(crate) fn current_file(&self) -> Arc<TrustFile> {
         Arc::clone(&self.current_file.lock())
     }
 
     /// Waits until the ledger has been verified against the trust file for the first time.
-    pub(crate) async fn until_trusted(&self, engine: &Engine) -> Result<(), DeskFault> {
-        while !self.check(engine, None).await? {
+    pub(crate) async fn wait_until_ledger_verified(&self, engine: &Engine) -> Result<(), DeskFault> {
+        while !self.try_verify_ledger(engine, None).await? {
             sleep(CHECK_INTERVAL).await;
         }
-        tracing::info!(fingerprint = %self.file().trust().fingerprint(), "the ledger matches the trust file");
+        tracing::info!(fingerprint = %self.current_file().trust().fingerprint(), "the ledger matches the trust file");
         Ok(())
     }
 
@@ -53,7 +53,7 @@ impl TrustWatch {
         loop {
             sleep(CHECK_INTERVAL).await;
             let journal_head = engine.recent_activity().head();
-            match self.check(engine, journal_head).await {
+            match self.try_verify_ledger(engine, journal_head).await {
                 Err(fault) => return fault,
                 Ok(true) => failures = 0,
                 // Count a failed check only if the journal has received new batches. During an outage the desk serves
@@ -72,8 +72,8 @@ impl TrustWatch {
 
     /// Verifies the ledger and the journal's latest head against the trust file. Returns false if verification is
     /// temporarily impossible, and fails if the ledger cannot be trusted.
-    async fn check(&self, engine: &Engine, journal_head: Option<Head>) -> Result<bool, DeskFault> {
-        let mut file = TrustFile::clone(&self.file());
+    async fn try_verify_ledger(&self, engine: &Engine, journal_head: Option<Head>) -> Result<bool, DeskFault> {
+        let mut file = TrustFile::clone(&self.current_file());
         let mut acceptance = Acceptance::default();
         acceptance.old_keys = true;
         let update_result = file.update(engine.client(), acceptance).await;

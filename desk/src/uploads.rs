@@ -15,7 +15,7 @@ use proto::Problem;
 use rest::{HttpFailure, ProblemDetails};
 use seams::sync::Mutex;
 use tokio_util::sync::CancellationToken;
-use trades::{CalendarDay, FileQuestion, InterpretationReport, LineStatus, QueuedStatus};
+use trades::{AmbiguityQuestion, CalendarDay, FieldMappingReport, LineStatus, QueuedStatus};
 
 use crate::desk::Desk;
 use crate::http::mappings;
@@ -53,7 +53,7 @@ pub(crate) struct UploadRun {
     /// once they resolve every ambiguity in the file.
     pub(crate) save_mapping_as: Option<String>,
     /// How the file's columns were interpreted. `None` for ISO 20022, and until the header is found.
-    pub(crate) column_report: Option<InterpretationReport>,
+    pub(crate) field_mapping_report: Option<FieldMappingReport>,
     /// The number of lines in the file, or `None` until the file has been read once.
     pub(crate) line_count: Option<u64>,
     /// The number of lines with each status, keyed by status name.
@@ -72,15 +72,15 @@ pub(crate) struct UploadRun {
     pub(crate) outcome: Option<RunOutcome>,
     /// Whether this is a dry run that was started instead of the requested settlement, because the date or the address
     /// book changed after the previous dry run.
-    pub(crate) is_forced_dry_run: bool,
-    date_and_address_book: Option<(CalendarDay, Arc<AddressBook>)>,
+    pub(crate) is_downgraded_to_dry_run: bool,
+    date_and_address_book_at_start: Option<(CalendarDay, Arc<AddressBook>)>,
     cancellation_token: CancellationToken,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) enum RunOutcome {
     Completed { response: SpooledFile, media_type: String, extension: &'static str },
-    Ambiguous(Vec<FileQuestion>),
+    Ambiguous(Vec<AmbiguityQuestion>),
     Failed(Box<ProblemDetails>),
     Stopped,
 }
@@ -139,19 +139,21 @@ impl Upload {
         let (options, is_recheck) = match &latest_run.outcome {
             Some(_) if requested.dry_run => (requested, false),
             Some(RunOutcome::Completed { .. }) if latest_run.options.dry_run => {
-                let is_stale = latest_run.date_and_address_book != date_and_address_book;
+                let is_stale = latest_run.date_and_address_book_at_start != date_and_address_book;
                 (FileOptions { dry_run: is_stale, ..latest_run.options.clone() }, is_stale)
             }
             Some(_) | None => return,
         };
-        let (reading, save_as) =
-            (latest_run.column_report.take().filter(|_| !options.dry_run), save_as.filter(|_| options.dry_run));
+        let (reading, save_as) = (
+            latest_run.field_mapping_report.take().filter(|_| !options.dry_run),
+            save_as.filter(|_| options.dry_run),
+        );
         *latest_run = UploadRun {
             options: options.clone(),
             save_mapping_as: save_as,
-            column_report: reading,
-            date_and_address_book,
-            is_forced_dry_run: is_recheck,
+            field_mapping_report: reading,
+            date_and_address_book_at_start: date_and_address_book,
+            is_downgraded_to_dry_run: is_recheck,
             ..UploadRun::default()
         };
         let (upload, desk, principal, stop) =
@@ -171,40 +173,40 @@ impl Upload {
         principal: Arc<Principal>,
         options: FileOptions,
     ) -> Result<RunOutcome, HttpFailure> {
-        let (engine, files) = (&desk.engine, desk.engine.files());
+        let (engine, files) = (&desk.engine, desk.engine.trade_file_service());
         let reviewed_file = match files
             .review(
                 &*principal,
                 self.file.clone(),
-                FileOptions { include_totals: true, id: Some(self.id), ..options.clone() },
+                FileOptions { include_totals: true, file_id: Some(self.id), ..options.clone() },
                 files.mappings(),
             )
             .await
         {
             Err(FileFault::Ambiguous(ambiguity)) => {
                 let mut latest_run = self.lock();
-                (latest_run.column_report, latest_run.options.dry_run) = (ambiguity.interpretation_report, true);
+                (latest_run.field_mapping_report, latest_run.options.dry_run) = (ambiguity.field_mapping_report, true);
                 return Ok(RunOutcome::Ambiguous(ambiguity.questions));
             }
             reviewed_file => reviewed_file.map_err(file_failure)?,
         };
         let dry_run_report =
-            std::mem::replace(&mut self.lock().column_report, reviewed_file.interpretation_report().cloned());
-        if !options.dry_run && dry_run_report.as_ref() != reviewed_file.interpretation_report() {
+            std::mem::replace(&mut self.lock().field_mapping_report, reviewed_file.column_interpretation().cloned());
+        if !options.dry_run && dry_run_report.as_ref() != reviewed_file.column_interpretation() {
             self.lock().options.dry_run = true;
             return Err(Problem::bad_request("mapping", "has changed since the check. Nothing has settled").into());
         }
         let save_as = self.lock().save_mapping_as.take();
         if let Some(name) = save_as {
-            let name = mappings::store_mapping(desk, &principal, reviewed_file.mapping(&name)?).await?.name;
-            self.lock().column_report.iter_mut().for_each(|reading| reading.mapping_name = Some(name.clone()));
-            self.lock().options.mapping = Some(name);
+            let name = mappings::store_mapping(desk, &principal, reviewed_file.to_saved_mapping(&name)?).await?.name;
+            self.lock().field_mapping_report.iter_mut().for_each(|reading| reading.mapping_name = Some(name.clone()));
+            self.lock().options.saved_mapping_name = Some(name);
         }
-        let origin = FileOrigin { id: self.id, name: Some(self.name.clone()), sender: principal.result_owner() };
-        let run = files.start_execution(principal.for_file(), reviewed_file).await.map_err(file_failure)?;
+        let origin = FileOrigin { id: self.id, name: Some(self.name.clone()), sender: principal.to_request_sender() };
+        let run = files.start_execution(principal.clone_for_trade_file(), reviewed_file).await.map_err(file_failure)?;
         self.lock().needs_approval = run.needs_approval;
         let RecordedFile { line_count: lines, media_type, extension, chunks: parts } =
-            desk.results.record_file(origin, run);
+            desk.result_store.record_file(origin, run);
         self.lock().line_count = Some(lines);
         let bytes = parts.map_ok(|part| {
             let mut latest_run = self.lock();
@@ -225,7 +227,7 @@ impl UploadRun {
     }
 
     /// Returns the number of lines that passed the dry run and have not already settled.
-    pub(crate) fn new_line_count(&self) -> u64 {
+    pub(crate) fn ready_to_settle_line_count(&self) -> u64 {
         self.count_with_status(LineStatus::DryRunPassed).saturating_sub(self.already_settled_count)
     }
 
@@ -234,12 +236,12 @@ impl UploadRun {
         let awaits = report.queued_outcome.is_some_and(|queued| queued.status == QueuedStatus::AwaitingApproval);
         self.approval_file_id =
             self.approval_file_id.max(report.instruction.as_ref().filter(|_| awaits).and_then(|it| it.file));
-        self.already_settled_count += u64::from(report.has_settled_before);
+        self.already_settled_count += u64::from(report.was_already_settled);
         let retained_lines =
             if report.status == LineStatus::Failed { &mut self.failed_lines } else { &mut self.non_failed_lines };
         if retained_lines.len() < SHOWN_LINES_MAX {
             retained_lines.push(report.into());
         }
-        self.totals.extend(report.sums.iter().flatten().cloned());
+        self.totals.extend(report.file_totals.iter().flatten().cloned());
     }
 }

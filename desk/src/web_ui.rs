@@ -54,7 +54,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use proto::Problem;
-use rest::{DeclaredBody, DeclaredRoutes, HttpFailure, PathParameter, refuse_undeclared_inputs};
+use rest::{AcceptedRequestBody, DeclaredRoutes, HttpFailure, PathParameter, refuse_undeclared_inputs};
 
 use crate::desk::Desk;
 use crate::http::guard::authenticate_and_log;
@@ -115,7 +115,7 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
 
 /// Declares the query parameters and form fields that each route accepts. All others are refused.
 fn declared_routes() -> DeclaredRoutes {
-    use DeclaredBody::{CheckedByHandler, Form, None};
+    use AcceptedRequestBody::{CheckedByHandler, Form, None};
     const INSTRUCTION_FIELDS: &[&str] = &[
         "action",
         "party",

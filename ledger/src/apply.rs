@@ -256,7 +256,7 @@ pub fn apply_decoded(
     if bundle.transactions.iter().flatten().any(|member| member.transaction.uses_policies()) {
         return Err(ViewFault("the bundle uses signing policies, which this view does not provide".into()));
     }
-    apply_with_policies(view, &PolicyTable::default(), threads, context, bundle).map(|(effects, _)| effects)
+    apply_bundle_with_policies(view, &PolicyTable::default(), threads, context, bundle).map(|(effects, _)| effects)
 }
 
 /// Applies a decoded bundle to the ledger state in `view`, enforcing the signing policies in `policies`.
@@ -266,7 +266,7 @@ pub fn apply_decoded(
 ///
 /// # Panics
 /// Panics under the same conditions as [`apply_decoded`].
-pub fn apply_with_policies(
+pub fn apply_bundle_with_policies(
     view: &dyn LedgerView,
     policies: &dyn PolicyView,
     threads: &dyn Parallel,
@@ -287,7 +287,7 @@ pub fn apply_with_policies(
     );
     let resolved_transactions =
         resolve_outcomes_in_parallel(view, threads, context, &members, &sequenced_bundle, components)?;
-    let mut effects = assemble_effects(threads, context, &members, sequenced_bundle, resolved_transactions);
+    let mut effects = assemble_batch_effects(threads, context, &members, sequenced_bundle, resolved_transactions);
     if is_injected(InjectedBug::NondeterministicOutcomes) && injected_bugs::random_bool() {
         effects.leaves.reverse();
     }
@@ -312,7 +312,7 @@ pub fn command_outputs(
 struct SequencedTransaction {
     index_in_bundle: usize,
     sequence: Sequence,
-    stamp: Sequence,
+    arrival_stamp: Sequence,
 }
 
 /// One submission: a single transaction or an atomic group.
@@ -329,7 +329,7 @@ struct SequencedSubmission {
 struct SequencedBundle {
     transactions: Vec<SequencedTransaction>,
     submissions: Vec<SequencedSubmission>,
-    results: Vec<MemberResult>,
+    transaction_results: Vec<MemberResult>,
     has_commands: bool,
     id_hasher: IdHasherBuilder,
 }
@@ -355,14 +355,14 @@ fn resolve_outcomes_in_parallel(
     Ok(by_index)
 }
 
-fn assemble_effects(
+fn assemble_batch_effects(
     threads: &dyn Parallel,
     context: &BatchContext<'_>,
     members: &[Option<PreparedTransaction<'_>>],
     sequenced: SequencedBundle,
     resolved: Vec<Option<ResolvedTransaction>>,
 ) -> BatchEffects {
-    let mut effects = BatchEffects { results: sequenced.results, ..BatchEffects::default() };
+    let mut effects = BatchEffects { results: sequenced.transaction_results, ..BatchEffects::default() };
     let created_count = resolved.iter().flatten().map(|resolved| resolved.created_outputs.len()).sum();
     let consumed_count = resolved.iter().flatten().map(|resolved| resolved.consumed_outputs.len()).sum();
     let mut is_consumed = vec![false; created_count];
@@ -396,7 +396,7 @@ fn assemble_effects(
         let record = OutcomeRecord {
             sequence: member.sequence,
             transaction,
-            stamp: member.stamp,
+            stamp: member.arrival_stamp,
             log_time: context.log_time,
             outcome: resolved.outcome,
         };

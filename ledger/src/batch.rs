@@ -49,7 +49,7 @@ pub struct BatchRecord {
     command_inputs: Vec<StoredOutput>,
     /// The log position at which each explicit input was created, for all committed transactions in order. All other
     /// data about an input is in the transaction that consumes it.
-    input_creator_positions: Vec<Sequence>,
+    input_creation_log_positions: Vec<Sequence>,
     /// The configuration change that this batch applied, if any.
     #[borsh(serialize_with = "write_change", deserialize_with = "read_change")]
     pub change: Option<ConfigurationChange>,
@@ -59,7 +59,7 @@ pub struct BatchRecord {
 /// it is the new version. An outdated prover or auditor then fails to decode the record, instead of reporting false
 /// violations under the old rules.
 fn write_change<W: Write>(change: &Option<ConfigurationChange>, writer: &mut W) -> io::Result<()> {
-    change_tag(change.as_ref()).serialize(writer)?;
+    configuration_change_tag(change.as_ref()).serialize(writer)?;
     change.as_ref().map_or(Ok(()), |change| change.serialize(writer))
 }
 
@@ -72,10 +72,14 @@ fn read_change<R: Read>(reader: &mut R) -> io::Result<Option<ConfigurationChange
         ));
     }
     let change = (tag > 0).then(|| ConfigurationChange::deserialize_reader(reader)).transpose()?;
-    if tag == change_tag(change.as_ref()) { Ok(change) } else { fault(format!("the change does not match tag {tag}")) }
+    if tag == configuration_change_tag(change.as_ref()) {
+        Ok(change)
+    } else {
+        fault(format!("the change does not match tag {tag}"))
+    }
 }
 
-fn change_tag(change: Option<&ConfigurationChange>) -> u8 {
+fn configuration_change_tag(change: Option<&ConfigurationChange>) -> u8 {
     let signed = change
         .map(DecodedChange::decode_with_newest_protocol)
         .and_then(DecodedChange::into_signed_change)
@@ -163,7 +167,7 @@ impl BatchRecord {
                 records: effects.records,
                 indices_in_bundle: members,
                 command_inputs,
-                input_creator_positions: creators,
+                input_creation_log_positions: creators,
                 change: None,
             },
             effects.results,
@@ -179,7 +183,7 @@ impl BatchRecord {
             records: Vec::new(),
             indices_in_bundle: Vec::new(),
             command_inputs: Vec::new(),
-            input_creator_positions: Vec::new(),
+            input_creation_log_positions: Vec::new(),
             change: Some(change),
         }
     }
@@ -188,9 +192,9 @@ impl BatchRecord {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         const OUTCOME_RECORD_BYTES_ESTIMATE: usize = 96;
-        const OVERHEAD_BYTES: usize = 1024;
+        const RECORD_OVERHEAD_BYTES: usize = 1024;
         let records_bytes = self.records.len().saturating_mul(OUTCOME_RECORD_BYTES_ESTIMATE);
-        let estimated_bytes = self.bundle.len().saturating_add(records_bytes).saturating_add(OVERHEAD_BYTES);
+        let estimated_bytes = self.bundle.len().saturating_add(records_bytes).saturating_add(RECORD_OVERHEAD_BYTES);
         let mut bytes = Vec::with_capacity(estimated_bytes);
         append_canonical_bytes(&mut bytes, self);
         bytes
@@ -210,15 +214,15 @@ impl BatchRecord {
     /// Estimates the bytes that the inputs of commands occupy in this record, including their ids in the outcomes.
     #[must_use]
     pub const fn chosen_bytes_about(&self) -> usize {
-        const COMMAND_INPUT_BYTES: usize = 256;
-        self.command_inputs.len().saturating_mul(COMMAND_INPUT_BYTES)
+        const COMMAND_INPUT_BYTES_ESTIMATE: usize = 256;
+        self.command_inputs.len().saturating_mul(COMMAND_INPUT_BYTES_ESTIMATE)
     }
 
     /// Returns the log position at which each explicit input was created, for all committed transactions in order. All
     /// other data about an input is in the transaction that consumes it.
     #[must_use]
     pub fn creators(&self) -> &[Sequence] {
-        &self.input_creator_positions
+        &self.input_creation_log_positions
     }
 
     /// Returns the outcome record at log position `sequence`, or `None` if it is not in this batch.
@@ -329,7 +333,7 @@ impl BatchRecord {
             events: Vec::new(),
         };
         let mut command_inputs = self.command_inputs.iter();
-        let mut creators = self.input_creator_positions.iter();
+        let mut creators = self.input_creation_log_positions.iter();
         for (record, received) in self.records.iter().zip(self.transactions(limits)?) {
             let RecordedOutcome::Committed { chosen: chosen_ids } = &record.outcome else { continue };
             update.events.extend(record.events(&received));
@@ -338,7 +342,7 @@ impl BatchRecord {
                     let effects = Effects::of(&received.id(), &received.transaction().body);
                     let first_created_index = update.created.len();
                     for (position, (id, contract)) in effects.created.iter().enumerate() {
-                        update.created.push(created_output(record, position, *id, *contract));
+                        update.created.push(new_unspent_output(record, position, *id, *contract));
                     }
                     for (input, (id, origin)) in movements.inputs.iter().zip(&effects.consumed) {
                         let sequence = *creators.next().ok_or(BatchFault("batches (creators)"))?;
@@ -355,7 +359,7 @@ impl BatchRecord {
                         command_inputs.by_ref().take(chosen_ids.len()).map(StoredOutput::to_output).collect();
                     let created_outputs = recompute_command_outputs(&received.id(), command, &outputs)?;
                     for (position, (id, contract)) in created_outputs.into_iter().enumerate() {
-                        update.created.push(created_output(record, position, id, contract));
+                        update.created.push(new_unspent_output(record, position, id, contract));
                     }
                     update.consumed.extend(outputs.into_iter().map(|output| (output, record.sequence)));
                 }
@@ -373,8 +377,8 @@ fn recompute_command_outputs(
     apply::command_outputs(id, command, chosen).map_err(|_reason| BatchFault("batches (command)"))
 }
 
-fn created_output(record: &OutcomeRecord, position: usize, id: OutputId, contract: Contract) -> LiveOutput {
-    let index = u16::try_from(position).expect("the limits keep outputs below 2^16");
+fn new_unspent_output(record: &OutcomeRecord, output_index: usize, id: OutputId, contract: Contract) -> LiveOutput {
+    let index = u16::try_from(output_index).expect("the limits keep outputs below 2^16");
     LiveOutput {
         id,
         origin: Origin { transaction: record.transaction, index },

@@ -13,5 +13,5 @@ mod movement;
 mod changes;
 
 pub use balance::{AssetBalance, AssetBalances, MinorUnits, add_to_balance};
-pub use changes::{Change, ChangeEvent, EventSource, derive_change_events};
+pub use changes::{BalanceChange, BalanceChangeEvent, EventSource, derive_change_events};
 pub use movement::{EventContent, MovementCause, PartyEffect, PartyMovement};

@@ -21,13 +21,13 @@ use crate::quantity::Sequence;
 pub use packing::{is_packed, pack, unpack, unpacked_bytes};
 
 /// The version byte of the uncompressed bundle format.
-const VERSION: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// Why bytes are not a valid bundle.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BundleFault {
     /// The bundle is truncated, has trailing bytes, or has an unknown version.
-    #[error("not a bundle of version {VERSION}: {0}")]
+    #[error("not a bundle of version {FORMAT_VERSION}: {0}")]
     Malformed(&'static str),
     /// The bundle has more bytes or transactions than the limits allow.
     #[error("the bundle exceeds the limit of {0}")]
@@ -96,8 +96,8 @@ impl BundleParts {
         if bytes.len() > limits.bundle_bytes_max {
             return Err(BundleFault::TooLarge("bytes"));
         }
-        let mut cursor = Cursor { bytes, position: 0 };
-        if cursor.take::<1>()? != [VERSION] {
+        let mut cursor = Cursor { bytes, byte_offset: 0 };
+        if cursor.take::<1>()? != [FORMAT_VERSION] {
             return Err(BundleFault::Malformed("unknown version"));
         }
         let submissions_count = u32::from_le_bytes(cursor.take()?);
@@ -118,7 +118,7 @@ impl BundleParts {
             }
             submissions.push(Submission { stamp, members: first_member_index..members.len() });
         }
-        if cursor.position != bytes.len() {
+        if cursor.byte_offset != bytes.len() {
             return Err(BundleFault::Malformed("bytes after the last submission"));
         }
         Ok(Self { submissions, transaction_byte_ranges: members })
@@ -149,7 +149,7 @@ impl BundleBuilder {
     /// An empty bundle.
     #[must_use]
     pub fn new() -> Self {
-        let mut bytes = vec![VERSION];
+        let mut bytes = vec![FORMAT_VERSION];
         bytes.extend_from_slice(&0_u32.to_le_bytes());
         Self { bytes, submission_count: 0, transaction_count: 0 }
     }
@@ -215,15 +215,15 @@ impl Default for BundleBuilder {
 
 struct Cursor<'a> {
     bytes: &'a [u8],
-    position: usize,
+    byte_offset: usize,
 }
 
 impl Cursor<'_> {
     fn skip(&mut self, length: usize) -> Result<Range<usize>, BundleFault> {
-        let start = self.position;
+        let start = self.byte_offset;
         let end = start.checked_add(length).filter(|end| *end <= self.bytes.len());
-        self.position = end.ok_or(BundleFault::Malformed("unexpected end of data"))?;
-        Ok(start..self.position)
+        self.byte_offset = end.ok_or(BundleFault::Malformed("unexpected end of data"))?;
+        Ok(start..self.byte_offset)
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], BundleFault> {

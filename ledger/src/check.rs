@@ -109,15 +109,15 @@ pub fn check_structure(
                 movements::check_not_empty(movements)?;
             }
             check_signers(received)?;
-            movements::check(movements, body, &received.id())?;
+            movements::check_movements(movements, body, &received.id())?;
         }
         Intent::Command(command) => {
             command::check_count_limits(command, limits)?;
             check_signers(received)?;
-            command::check(command, &body.signers)?;
+            command::check_command(command, &body.signers)?;
         }
     }
-    notes::check(body)
+    notes::check_notes(body)
 }
 
 fn check_signers(received: &ReceivedTransaction) -> Result<(), Rejection> {

@@ -23,9 +23,9 @@ pub struct ProofCoverage {
     /// Unproved batches that the operator or the governors have acknowledged.
     pub acknowledged_gaps: BatchSet,
     /// The batches that each prover key has proved, including keys that have since been removed.
-    pub batches_by_prover: BTreeMap<Party, BatchSet>,
+    pub proved_batches_by_prover: BTreeMap<Party, BatchSet>,
     /// The first batch whose evidence the nodes retain.
-    pub earliest_evidence_batch: u64,
+    pub earliest_batch_with_evidence: u64,
     /// The cluster's incarnation; empty before protocol 6.
     pub incarnation: Vec<u8>,
     /// The first batch of this incarnation; 0 before protocol 6.

@@ -53,7 +53,7 @@ pub struct Dependencies {
     transactions: Vec<TransactionId>,
     conflicts: Vec<Conflict>,
     /// The depth of each transaction in the dependency graph.
-    levels: Vec<usize>,
+    transaction_depths: Vec<usize>,
     /// For each transaction, its predecessor on the longest dependency chain that leads to it, if any.
     critical_path_predecessors: Vec<Option<usize>>,
 }
@@ -68,35 +68,39 @@ impl Dependencies {
         let outputs = batch.iter().map(|(_, effects)| effects.changed_count()).sum();
         let mut access_table =
             AccessTable::new(IdHasherBuilder::new(&tagged_hash(b"seriatim depends", &id_bytes)), outputs);
-        let mut dependencies =
-            Self { transactions, conflicts: Vec::new(), levels: Vec::new(), critical_path_predecessors: Vec::new() };
+        let mut dependencies = Self {
+            transactions,
+            conflicts: Vec::new(),
+            transaction_depths: Vec::new(),
+            critical_path_predecessors: Vec::new(),
+        };
         for (index, (_, effects)) in batch.iter().enumerate() {
             let first_conflict = dependencies.conflicts.len();
-            for (access, name) in accesses(effects) {
+            for (access, name) in accessed_ids(effects) {
                 let output = OutputId::from_bytes(*name);
                 access_table.get_or_insert(name).record_access(index, access, output, &mut dependencies.conflicts);
             }
-            dependencies.assign_level(first_conflict);
+            dependencies.assign_next_transaction_depth(first_conflict);
         }
         dependencies
     }
 
     /// Computes the next transaction's depth in the dependency graph from its conflicts, which are
     /// `self.conflicts[first_conflict..]`.
-    fn assign_level(&mut self, first_conflict: usize) {
+    fn assign_next_transaction_depth(&mut self, first_conflict: usize) {
         let predecessors =
             self.conflicts.get(first_conflict..).unwrap_or_default().iter().map(|conflict| conflict.earlier);
-        let ranked_predecessors = predecessors.map(|index| (self.level(index), std::cmp::Reverse(index)));
+        let ranked_predecessors = predecessors.map(|index| (self.transaction_depth(index), std::cmp::Reverse(index)));
         let (level, critical_predecessor) = match ranked_predecessors.max() {
             Some((level, std::cmp::Reverse(index))) => (level.saturating_add(1), Some(index)),
             None => (0, None),
         };
-        self.levels.push(level);
+        self.transaction_depths.push(level);
         self.critical_path_predecessors.push(critical_predecessor);
     }
 
-    fn level(&self, index: usize) -> usize {
-        self.levels.get(index).copied().unwrap_or_default()
+    fn transaction_depth(&self, index: usize) -> usize {
+        self.transaction_depths.get(index).copied().unwrap_or_default()
     }
 
     /// Returns the ids of the batch's transactions, in log order.
@@ -128,7 +132,7 @@ impl Dependencies {
     #[must_use]
     pub fn levels(&self) -> Vec<Vec<usize>> {
         let mut levels: Vec<Vec<usize>> = Vec::new();
-        for (index, level) in self.levels.iter().enumerate() {
+        for (index, level) in self.transaction_depths.iter().enumerate() {
             if levels.len() <= *level {
                 levels.resize_with(level.saturating_add(1), Vec::new);
             }
@@ -152,7 +156,11 @@ impl Dependencies {
     /// steps of any parallel execution. Ties go to the chain with the smallest indices, compared from the end.
     #[must_use]
     pub fn critical_path(&self) -> Vec<usize> {
-        let highest = self.levels.iter().enumerate().max_by_key(|(index, level)| (**level, std::cmp::Reverse(*index)));
+        let highest = self
+            .transaction_depths
+            .iter()
+            .enumerate()
+            .max_by_key(|(index, level)| (**level, std::cmp::Reverse(*index)));
         let last_index = highest.map(|(index, _)| index);
         let mut path: Vec<usize> =
             std::iter::successors(last_index, |index| self.critical_path_predecessors.get(*index).copied().flatten())
@@ -174,13 +182,13 @@ impl Dependencies {
 /// unsettled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AccessKind {
-    Reference,
+    Read,
     Consume,
     Create,
 }
 
-fn accesses(effects: &Effects) -> impl Iterator<Item = (AccessKind, &[u8; 32])> {
-    let reads = effects.needed_names().map(|name| (AccessKind::Reference, name));
+fn accessed_ids(effects: &Effects) -> impl Iterator<Item = (AccessKind, &[u8; 32])> {
+    let reads = effects.needed_names().map(|name| (AccessKind::Read, name));
     let input_writes = effects.consumed.iter().map(|(id, _)| (AccessKind::Consume, id.as_bytes()));
     let terms_writes = effects.settled.iter().map(|terms| (AccessKind::Consume, terms.as_bytes()));
     let output_writes = effects.created.iter().map(|(id, _)| (AccessKind::Create, id.as_bytes()));
@@ -192,17 +200,17 @@ fn accesses(effects: &Effects) -> impl Iterator<Item = (AccessKind, &[u8; 32])> 
 /// it fits in the CPU caches even for a large batch.
 struct AccessTable<'a> {
     id_hasher: IdHasherBuilder,
-    indices: HashTable<usize>,
+    entry_indices: HashTable<usize>,
     entries: Vec<(&'a [u8; 32], LastAccesses)>,
 }
 
 impl<'a> AccessTable<'a> {
     fn new(id_hasher: IdHasherBuilder, outputs: usize) -> Self {
-        Self { id_hasher, indices: HashTable::with_capacity(outputs), entries: Vec::with_capacity(outputs) }
+        Self { id_hasher, entry_indices: HashTable::with_capacity(outputs), entries: Vec::with_capacity(outputs) }
     }
 
     fn get_or_insert(&mut self, output: &'a [u8; 32]) -> &mut LastAccesses {
-        let Self { id_hasher, indices, entries } = self;
+        let Self { id_hasher, entry_indices: indices, entries } = self;
         let is_match = |index: &usize| entries.get(*index).is_some_and(|(other, _)| *other == output);
         let hash = |index: &usize| entries.get(*index).map(|(other, _)| id_hasher.hash_one(other)).unwrap_or_default();
         let entry = indices.entry(id_hasher.hash_one(output), is_match, hash);
@@ -232,7 +240,7 @@ impl LastAccesses {
         if let Some((earlier, change)) = self.last_write {
             conflict(earlier, conflict_kind_after_write(change, access));
         }
-        if access == AccessKind::Reference {
+        if access == AccessKind::Read {
             self.reads_since_write.push(index);
             return;
         }
@@ -245,7 +253,7 @@ impl LastAccesses {
 
 fn conflict_kind_after_write(change: AccessKind, access: AccessKind) -> ConflictKind {
     match (change, access) {
-        (_, AccessKind::Reference) | (AccessKind::Create, AccessKind::Consume) => ConflictKind::ReadAfterWrite,
+        (_, AccessKind::Read) | (AccessKind::Create, AccessKind::Consume) => ConflictKind::ReadAfterWrite,
         (_, AccessKind::Consume) => ConflictKind::WriteAfterWrite,
         (_, AccessKind::Create) => ConflictKind::WriteAfterRead,
     }

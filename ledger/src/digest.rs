@@ -17,15 +17,15 @@ pub struct UnspentDigest {
 impl UnspentDigest {
     /// Adds an output to the sum.
     pub fn insert(&mut self, id: &OutputId) {
-        self.combine(id, u64::wrapping_add);
+        self.update_word_sums(id, u64::wrapping_add);
     }
 
     /// Subtracts an output from the sum.
     pub fn remove(&mut self, id: &OutputId) {
-        self.combine(id, u64::wrapping_sub);
+        self.update_word_sums(id, u64::wrapping_sub);
     }
 
-    fn combine(&mut self, id: &OutputId, operation: fn(u64, u64) -> u64) {
+    fn update_word_sums(&mut self, id: &OutputId, operation: fn(u64, u64) -> u64) {
         for (lane, bytes) in self.word_sums.iter_mut().zip(id.as_bytes().chunks_exact(8)) {
             let value = u64::from_le_bytes(bytes.try_into().expect("the chunks have 8 bytes"));
             *lane = operation(*lane, value);

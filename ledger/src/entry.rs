@@ -16,7 +16,7 @@ use crate::quantity::LogTime;
 /// period.
 pub const KEEP_HISTORY_MS_MIN: u64 = 10_000;
 /// Approximate size of an entry without its bundle but with a few certificates, in bytes.
-const HEADER_BYTES: usize = 1024;
+const ENTRY_OVERHEAD_BYTES: usize = 1024;
 
 /// One entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -191,7 +191,7 @@ impl LogEntry {
             LogPayload::Configure(_) => 0,
             LogPayload::Attest(attestation) => attestation.len(),
         };
-        let mut bytes = Vec::with_capacity(bundle_bytes.saturating_add(HEADER_BYTES));
+        let mut bytes = Vec::with_capacity(bundle_bytes.saturating_add(ENTRY_OVERHEAD_BYTES));
         bytes.push(self.protocol().number());
         append_canonical_bytes(&mut bytes, self);
         bytes

@@ -84,7 +84,7 @@ impl SettlementEvent {
     /// come first, then payments in note order, then refunds.
     #[must_use]
     pub fn of(transaction: TransactionId, sequence: Sequence, body: &Body) -> Vec<Self> {
-        let blank = |kind| Self::empty(transaction, sequence, kind);
+        let blank = |kind| Self::without_details(transaction, sequence, kind);
         let terms_event = |kind, terms: &Terms| Self {
             terms: Some(terms.id()),
             legs: terms.legs.clone(),
@@ -111,7 +111,7 @@ impl SettlementEvent {
                         .for_each(|event| event.references.push(reference.clone()));
                 }
                 ReferenceTarget::Payment(output) => {
-                    events.extend(referenced_payment(&body.intent, *party, output).map(|(kind, leg)| Self {
+                    events.extend(payment_kind_and_leg(&body.intent, *party, output).map(|(kind, leg)| Self {
                         legs: vec![leg],
                         references: vec![reference],
                         ..blank(kind)
@@ -135,7 +135,7 @@ impl SettlementEvent {
         events
     }
 
-    pub(crate) const fn empty(transaction: TransactionId, sequence: Sequence, kind: EventKind) -> Self {
+    pub(crate) const fn without_details(transaction: TransactionId, sequence: Sequence, kind: EventKind) -> Self {
         Self {
             transaction,
             sequence,
@@ -184,7 +184,7 @@ const fn event_kind_for_action(action: TermsAction) -> EventKind {
 }
 
 /// Returns the event kind and leg of a payment to which `payer` attached a reference.
-fn referenced_payment(intent: &Intent, payer: Party, output: u16) -> Option<(EventKind, Leg)> {
+fn payment_kind_and_leg(intent: &Intent, payer: Party, output: u16) -> Option<(EventKind, Leg)> {
     match intent {
         Intent::Movements(movements) => {
             let Contract::Position(position) = movements.outputs.get(usize::from(output))? else { return None };

@@ -12,7 +12,7 @@ use crate::protocol::Protocol;
 use crate::quantity::{LogTime, Sequence};
 
 /// The number of pruning boundaries ([`Mark`]s) per retention period. Pruning advances from one boundary to the next.
-const BOUNDARIES_PER_RETENTION_PERIOD: u64 = 32;
+const PRUNING_STEPS_PER_RETENTION_PERIOD: u64 = 32;
 /// The maximum number of pending pruning boundaries, which matters if the retention period changes repeatedly.
 const PRUNING_BOUNDARIES_MAX: usize = 256;
 /// The minimum interval between two pruning boundaries that can count as a clock jump, in milliseconds. To count, the
@@ -41,15 +41,19 @@ impl Mark {
 /// Tracks the start of the retained history, and the later boundaries to which pruning can advance.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct KeptHistory {
-    start_boundary: Mark,
-    pending_boundaries: VecDeque<Mark>,
+    pruning_boundary: Mark,
+    future_pruning_boundaries: VecDeque<Mark>,
     /// The log time by which every transaction so far has expired.
-    latest_expiry: LogTime,
+    latest_transaction_expiry: LogTime,
 }
 
 impl Default for KeptHistory {
     fn default() -> Self {
-        Self { start_boundary: Mark::BEGINNING, pending_boundaries: VecDeque::new(), latest_expiry: LogTime::ZERO }
+        Self {
+            pruning_boundary: Mark::BEGINNING,
+            future_pruning_boundaries: VecDeque::new(),
+            latest_transaction_expiry: LogTime::ZERO,
+        }
     }
 }
 
@@ -57,19 +61,19 @@ impl KeptHistory {
     /// Returns the boundary at which the retained history begins.
     #[must_use]
     pub const fn beginning(&self) -> Mark {
-        self.start_boundary
+        self.pruning_boundary
     }
 
     /// The latest `valid_until` of all transactions so far.
     #[must_use]
     pub const fn expired_by(&self) -> LogTime {
-        self.latest_expiry
+        self.latest_transaction_expiry
     }
 
     /// Whether a transaction with this `valid_until` may have been sequenced and then pruned.
     #[must_use]
     pub fn may_have_forgotten(&self, valid_until: LogTime) -> bool {
-        self.start_boundary != Mark::BEGINNING && valid_until <= self.start_boundary.expired_by
+        self.pruning_boundary != Mark::BEGINNING && valid_until <= self.pruning_boundary.expired_by
     }
 
     /// Records a batch, then prunes the expired batches that are older than `keep_ms` (`None` disables pruning).
@@ -90,23 +94,25 @@ impl KeptHistory {
         expired_by: LogTime,
         keep_ms: Option<u64>,
     ) {
-        let mark = Mark { batch, sequence, log_time, expired_by: self.latest_expiry };
-        self.latest_expiry = self.latest_expiry.max(expired_by);
+        let mark = Mark { batch, sequence, log_time, expired_by: self.latest_transaction_expiry };
+        self.latest_transaction_expiry = self.latest_transaction_expiry.max(expired_by);
         let Some(keep_ms) = keep_ms else {
-            self.pending_boundaries.clear();
+            self.future_pruning_boundaries.clear();
             return;
         };
-        let is_due = |last: &Mark| last.log_time.plus_millis(keep_ms / BOUNDARIES_PER_RETENTION_PERIOD) <= log_time;
-        if self.pending_boundaries.len() < PRUNING_BOUNDARIES_MAX && self.pending_boundaries.back().is_none_or(is_due) {
-            self.pending_boundaries.push_back(mark);
+        let is_due = |last: &Mark| last.log_time.plus_millis(keep_ms / PRUNING_STEPS_PER_RETENTION_PERIOD) <= log_time;
+        if self.future_pruning_boundaries.len() < PRUNING_BOUNDARIES_MAX
+            && self.future_pruning_boundaries.back().is_none_or(is_due)
+        {
+            self.future_pruning_boundaries.push_back(mark);
         }
-        while let Some(first) = self.pending_boundaries.front()
+        while let Some(first) = self.future_pruning_boundaries.front()
             && first.log_time.plus_millis(keep_ms) <= log_time
             && first.expired_by <= log_time
             && first.log_time.plus_millis(keep_ms).plus_millis(self.total_clock_jump_ms(protocol, keep_ms)) <= log_time
         {
-            self.start_boundary = *first;
-            self.pending_boundaries.pop_front();
+            self.pruning_boundary = *first;
+            self.future_pruning_boundaries.pop_front();
         }
     }
 
@@ -116,8 +122,8 @@ impl KeptHistory {
         if protocol < Protocol::LEAPS_PRUNE_NOTHING {
             return 0;
         }
-        let step = keep_ms / BOUNDARIES_PER_RETENTION_PERIOD;
-        let times = || self.pending_boundaries.iter().map(|mark| mark.log_time.unix_millis());
+        let step = keep_ms / PRUNING_STEPS_PER_RETENTION_PERIOD;
+        let times = || self.future_pruning_boundaries.iter().map(|mark| mark.log_time.unix_millis());
         let gaps = times().zip(times().skip(1)).map(|(before, after)| after.saturating_sub(before));
         let jumps = gaps.filter(|gap| *gap > step.saturating_mul(2).max(CLOCK_JUMP_MS_MIN));
         jumps.reduce(|total, gap| total.saturating_sub(step).saturating_add(gap)).unwrap_or(0)
@@ -155,7 +161,9 @@ mod tests {
             let retention_ms = retention_ms.max(VALIDITY_MS);
             assert!(
                 retained_ms
-                    <= retention_ms.saturating_add(retention_ms / BOUNDARIES_PER_RETENTION_PERIOD).saturating_add(300),
+                    <= retention_ms
+                        .saturating_add(retention_ms / PRUNING_STEPS_PER_RETENTION_PERIOD)
+                        .saturating_add(300),
                 "{batch}: {retained_ms} ms"
             );
         }
@@ -172,7 +180,10 @@ mod tests {
                 (beginning.sequence, beginning.log_time),
                 (Sequence::new(beginning.batch * 10), batch_log_time(beginning.batch))
             );
-            assert!(history.pending_boundaries.len() <= usize::try_from(BOUNDARIES_PER_RETENTION_PERIOD).unwrap() + 2);
+            assert!(
+                history.future_pruning_boundaries.len()
+                    <= usize::try_from(PRUNING_STEPS_PER_RETENTION_PERIOD).unwrap() + 2
+            );
         }
         assert_eq!(history_after(1..=2_000, None).beginning(), Mark::BEGINNING);
     }
@@ -239,7 +250,7 @@ mod tests {
             let retention_ms = if batch % 2 == 0 { 1_000 } else { u64::MAX };
             record_batch(&mut history, batch, Some(retention_ms), VALIDITY_MS);
         }
-        assert!(history.pending_boundaries.len() <= PRUNING_BOUNDARIES_MAX);
+        assert!(history.future_pruning_boundaries.len() <= PRUNING_BOUNDARIES_MAX);
         assert!(history.beginning().batch > 99_000);
     }
 }

@@ -21,7 +21,7 @@ impl IdHasherBuilder {
     /// Creates a hasher builder seeded from `entropy`, which must depend on all keys of the map to prevent hash
     /// flooding.
     pub(crate) fn new(entropy: &[u8; 32]) -> Self {
-        Self { seed: leading_words(entropy).unwrap_or_default() }
+        Self { seed: leading_u64_pair(entropy).unwrap_or_default() }
     }
 
     /// An empty map with space for `capacity` entries.
@@ -48,7 +48,7 @@ pub(crate) struct IdHasher {
 
 impl Hasher for IdHasher {
     fn write(&mut self, bytes: &[u8]) {
-        let Some([first, second]) = leading_words(bytes) else { return };
+        let Some([first, second]) = leading_u64_pair(bytes) else { return };
         let [mask_first, mask_second] = self.seed;
         let product = u128::from(first ^ mask_first).wrapping_mul(u128::from(second ^ mask_second));
         let high = u64::try_from(product >> 64).expect("the upper half of 128 bits");
@@ -64,7 +64,7 @@ impl Hasher for IdHasher {
     }
 }
 
-fn leading_words(bytes: &[u8]) -> Option<[u64; 2]> {
+fn leading_u64_pair(bytes: &[u8]) -> Option<[u64; 2]> {
     let (words, _) = bytes.as_chunks::<8>();
     match words {
         [first, second, ..] => Some([u64::from_le_bytes(*first), u64::from_le_bytes(*second)]),

@@ -44,12 +44,12 @@ const HASH_BYTES: usize = 32;
 const LEAF_PREFIX: u8 = 0x00;
 const NODE_PREFIX: u8 = 0x01;
 /// The size of the stack buffer that is used to hash short leaves, in bytes. Nearly all outcome records fit.
-const LEAF_STACK_BYTES: usize = 256;
+const LEAF_STACK_BUFFER_BYTES: usize = 256;
 
 /// The hash of a leaf with this content. It does not depend on the tree, so leaves can be hashed in parallel.
 #[must_use]
 pub fn leaf_hash(bytes: &[u8]) -> Hash {
-    let mut message = [LEAF_PREFIX; LEAF_STACK_BYTES];
+    let mut message = [LEAF_PREFIX; LEAF_STACK_BUFFER_BYTES];
     if let Some(message) = message.get_mut(..=bytes.len()) {
         // Copy a short leaf after its prefix and hash both in one call, which is twice as fast as incremental hashing.
         message.split_at_mut(1).1.copy_from_slice(bytes);

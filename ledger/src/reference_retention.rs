@@ -21,7 +21,7 @@ use crate::quantity::{LogTime, Sequence};
 pub struct ReferenceMemory {
     last_batch_before_activation: u64,
     retention_ms: Option<u64>,
-    start_boundary: Mark,
+    pruning_boundary: Mark,
     /// Tracks how far the reference retention period alone would allow pruning. Actual pruning is also limited by the
     /// start of the retained history.
     retention_tracker: KeptHistory,
@@ -35,7 +35,7 @@ impl ReferenceMemory {
         Self {
             last_batch_before_activation: batch,
             retention_ms: None,
-            start_boundary: history.beginning(),
+            pruning_boundary: history.beginning(),
             retention_tracker: KeptHistory::default(),
         }
     }
@@ -49,7 +49,7 @@ impl ReferenceMemory {
     /// Returns the boundary at which the retained references begin.
     #[must_use]
     pub const fn beginning(&self) -> Mark {
-        self.start_boundary
+        self.pruning_boundary
     }
 
     /// Returns the reference retention period in milliseconds of log time, or `None` if references are never pruned.
@@ -70,8 +70,8 @@ impl ReferenceMemory {
         self.retention_tracker.advance_under(Protocol::REFERENCES, batch, LogTime::ZERO, self.retention_ms);
         let prunable_boundary =
             std::cmp::min_by_key(self.retention_tracker.beginning(), history.beginning(), |mark| mark.batch);
-        if self.retention_ms.is_some() && prunable_boundary.batch > self.start_boundary.batch {
-            self.start_boundary = prunable_boundary;
+        if self.retention_ms.is_some() && prunable_boundary.batch > self.pruning_boundary.batch {
+            self.pruning_boundary = prunable_boundary;
         }
     }
 }

@@ -77,7 +77,7 @@ impl Setting {
     /// Encodes the setting as the [`ConfigurationChange`] that is written to the log.
     #[must_use]
     pub fn change(&self) -> ConfigurationChange {
-        ConfigurationChange::RemoveProvers(vec![self.encode_as_key()])
+        ConfigurationChange::RemoveProvers(vec![self.encode_as_dummy_public_key()])
     }
 
     /// Returns one [`Self::AcknowledgeGap`] setting for each range of unproved batches in `gaps`.
@@ -87,7 +87,7 @@ impl Setting {
 
     /// Encodes the setting as a 32-byte dummy key, so that it can be carried in a list of keys. The key is a fixed
     /// prefix followed by the setting's bytes.
-    pub(crate) fn encode_as_key(&self) -> Party {
+    pub(crate) fn encode_as_dummy_public_key(&self) -> Party {
         let mut key = [0; 32];
         key.iter_mut().zip(SETTING_TAG.iter().chain(&canonical_bytes(self))).for_each(|(slot, byte)| *slot = *byte);
         Party::from_bytes(key)
@@ -119,7 +119,10 @@ mod tests {
         let private = ConfigurationChange::RemoveProvers(vec![key(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0])]);
         assert_eq!((Setting::of(&private), Setting::MakePrivate.change()), (Some(Setting::MakePrivate), private));
         let gap = Setting::AcknowledgeGap { first_batch: 0x102, last_batch: BATCH_NUMBER_MAX };
-        assert_eq!(gap.encode_as_key(), key(&[4, 2, 1, 0, 0, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 0]));
+        assert_eq!(
+            gap.encode_as_dummy_public_key(),
+            key(&[4, 2, 1, 0, 0, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 0])
+        );
         assert_eq!(Setting::of(&gap.change()), Some(gap));
         let padded = key(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
         for keys in [vec![], vec![day, day], vec![padded], vec![key(&[9; 16])], vec![Party::from_bytes([0; 32])]] {

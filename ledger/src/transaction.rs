@@ -318,7 +318,7 @@ pub struct ReceivedTransaction {
     transaction: Transaction,
     policy_extension: Option<Extension>,
     id: TransactionId,
-    encoded_bytes: usize,
+    encoded_size_bytes: usize,
 }
 
 impl ReceivedTransaction {
@@ -329,7 +329,7 @@ impl ReceivedTransaction {
         append_canonical_bytes(&mut bytes, &transaction.body);
         let id = transaction_id(transaction.body.id_preimage(&bytes));
         append_canonical_bytes(&mut bytes, &transaction.signatures);
-        (Self { transaction, policy_extension: None, id, encoded_bytes: bytes.len() }, bytes)
+        (Self { transaction, policy_extension: None, id, encoded_size_bytes: bytes.len() }, bytes)
     }
 
     /// Decodes exactly one transaction from its canonical bytes.
@@ -349,7 +349,7 @@ impl ReceivedTransaction {
             .then(|| Extension::decode(rest, &transaction).ok_or_else(trailing_bytes_error))
             .transpose()?;
         let id = extension.as_ref().map_or(id, |extension| extension.transaction_id(id));
-        Ok(Self { transaction, policy_extension: extension, id, encoded_bytes: bytes.len() })
+        Ok(Self { transaction, policy_extension: extension, id, encoded_size_bytes: bytes.len() })
     }
 
     /// Returns the decoded transaction. Its signature list is empty if it [uses signing policies](Self::uses_policies),
@@ -374,7 +374,7 @@ impl ReceivedTransaction {
     /// Length of the encoding, in bytes.
     #[must_use]
     pub const fn encoded_bytes(&self) -> usize {
-        self.encoded_bytes
+        self.encoded_size_bytes
     }
 }
 

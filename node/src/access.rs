@@ -73,7 +73,7 @@ impl fmt::Display for ExpectedRole {
 /// that node.
 pub(crate) fn authorise(peer: Peer, method: Method, body: &[u8]) -> Result<(), Problem> {
     match (peer, method) {
-        (Peer::Plain, _) | (Peer::WithRole(Role::Validator), Method::AnnounceValidator) => Ok(()),
+        (Peer::WithoutTls, _) | (Peer::WithRole(Role::Validator), Method::AnnounceValidator) => Ok(()),
         (_, Method::AnnounceValidator) => Err(access_denied(peer, "announcing a validator", "a validator")),
         (Peer::WithRole(Role::Node(node_id)), _) => {
             match peers::claimed_senders(method, body).find(|sender| *sender != node_id) {
@@ -119,7 +119,7 @@ mod tests {
             for peer in UNAUTHORISED_PEERS {
                 assert!(authorise(peer, *method, b"").is_err(), "{peer:?} {method:?}");
             }
-            assert!(authorise(Peer::Plain, *method, b"").is_ok());
+            assert!(authorise(Peer::WithoutTls, *method, b"").is_ok());
         }
     }
 }

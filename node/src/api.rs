@@ -46,7 +46,7 @@ use futures::future::BoxFuture;
 use ledger::check::LedgerIdentity;
 use proto::wire::admin_client::AdminClient;
 use proto::{Problem, ProblemKind, wire};
-use rest::IdempotencyKeys;
+use rest::IdempotencyCache;
 use seams::{Address, TaskGroup};
 use sequencer::NodeId;
 use service::health::ProcessHealth;
@@ -70,7 +70,7 @@ use updates::{BatchFeedHandle, DecodedBatchCache};
 
 pub use rates::RateLimitKey;
 pub(crate) use rates::RateLimitMetrics;
-pub use reader::Reader;
+pub use reader::ReaderIdentity;
 
 /// How long a read may wait to reach its requested consistency level. The timeout is long enough to outlast a leader
 /// election.
@@ -113,7 +113,7 @@ pub struct NodeInfo {
     /// The advertised address of the node's HTTP server.
     pub http_address: Option<String>,
     /// Whether the node started with an empty disk.
-    pub started_empty: bool,
+    pub started_with_empty_disk: bool,
     /// Whether the node was started with `--initialize` and without `--members`, and so forms a single-node ledger on
     /// an empty disk.
     pub forms_single_node_cluster: bool,
@@ -136,14 +136,14 @@ struct ApiInner {
     is_forming_cluster: AtomicBool,
     is_stopping: AtomicBool,
     process_health: ProcessHealth,
-    outage: watch::Sender<Option<Outage>>,
+    current_outage: watch::Sender<Option<Outage>>,
     decoded_batch_cache: DecodedBatchCache,
     batch_feed: BatchFeedHandle,
     verified_credentials: VerifiedCredentials,
     message_limits: MessageLimits,
     oldest_unattested_batch: seams::sync::Mutex<proof_health::OldestPendingBatchCache>,
     oldest_unarchived_batch: seams::sync::Mutex<proof_health::OldestPendingBatchCache>,
-    idempotency_keys: IdempotencyKeys,
+    idempotency_keys: IdempotencyCache,
     rate_limiter: ClientRateLimiter,
     fair_queue: FairQueue,
     /// Limits the node to one backup at a time, because each backup retains a snapshot on disk.
@@ -166,7 +166,7 @@ impl Api {
         Self(Arc::new(ApiInner {
             info,
             process_health: ProcessHealth::new(channels.identity().cloned()),
-            outage: watch::Sender::new(None),
+            current_outage: watch::Sender::new(None),
             channels,
             member_status_source: OnceLock::new(),
             tasks: TaskGroup::current().unwrap_or_default(),
@@ -180,7 +180,7 @@ impl Api {
             message_limits: MessageLimits::default(),
             oldest_unattested_batch: seams::sync::Mutex::default(),
             oldest_unarchived_batch: seams::sync::Mutex::default(),
-            idempotency_keys: IdempotencyKeys::default(),
+            idempotency_keys: IdempotencyCache::default(),
             rate_limiter: ClientRateLimiter::new(gateway.client_rate),
             fair_queue: FairQueue::new(gateway),
             backup_permits: Arc::new(Semaphore::new(1)),
@@ -223,7 +223,7 @@ impl Api {
     }
 
     /// The `Idempotency-Key`s that clients have sent over HTTP.
-    pub(crate) fn idempotency_keys(&self) -> &IdempotencyKeys {
+    pub(crate) fn idempotency_keys(&self) -> &IdempotencyCache {
         &self.0.idempotency_keys
     }
 
@@ -252,8 +252,8 @@ impl Api {
 
     /// Returns the amount of work waiting in the fair queue (in units of one transaction or 4 KiB), and the number of
     /// submissions that the queue has refused.
-    pub(crate) fn fair_queue_metrics(&self) -> (u64, u64) {
-        (self.fair_queue().queued_weight(), self.fair_queue().refused_submissions().get())
+    pub(crate) fn fair_queue_backlog_and_refusal_count(&self) -> (u64, u64) {
+        (self.fair_queue().awaited_permit_count(), self.fair_queue().refused_submissions().get())
     }
 
     /// Returns the rate limiter's metrics.
@@ -275,7 +275,7 @@ impl Api {
     /// capacity.
     fn fair_queue(&self) -> &FairQueue {
         if let Ok(replica) = self.replica() {
-            self.0.fair_queue.resize(replica.gateway().in_flight_window());
+            self.0.fair_queue.adjust_extra_permits(replica.gateway().in_flight_window());
         }
         &self.0.fair_queue
     }

@@ -2,8 +2,8 @@
 //!
 //! A timestamp in the log is final, and log time never decreases. A single clock that is a day ahead would make all
 //! transactions expire for a day. Nodes therefore exchange their time, and the leader's timestamps stay within
-//! [`DEVIATION_MAX_MS`] of the median. The time is appended to every vote and heartbeat response, so a new leader has
-//! readings from a majority.
+//! [`DEVIATION_FROM_MEDIAN_MS_MAX`] of the median. The time is appended to every vote and heartbeat response, so a new
+//! leader has readings from a majority.
 //!
 //! With only two known clocks, the wrong clock cannot be identified. The earlier clock is used, because log time that
 //! lags can catch up.
@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 /// The maximum deviation of log time from the median of all clocks, in milliseconds. Synchronised clocks differ by
 /// less.
-const DEVIATION_MAX_MS: i64 = 1_000;
+const DEVIATION_FROM_MEDIAN_MS_MAX: i64 = 1_000;
 /// How long a reading of a peer's clock stays valid after it is received.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
 /// The longest round trip that gives a usable clock reading. Readings from slower responses are too imprecise and are
@@ -44,13 +44,13 @@ const CLOCK_JUMP_MS_MAX: u64 = 28 * DAY_MS;
 /// The error for a single-voter cluster whose clock has jumped too far ahead of log time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the only voter's clock shows {day}, which is {days_ahead} days after the ledger's last batch, and log time can never \
+    "the only voter's clock shows {day}, which is {days_since_last_batch} days after the ledger's last batch, and log time can never \
      move backwards. Correct the clock or, if it is right, start the node with --accept-clock {day}",
     day = format_utc_date(*.unix_millis)
 )]
 pub struct ClockJump {
     unix_millis: u64,
-    days_ahead: u64,
+    days_since_last_batch: u64,
 }
 
 /// Formats a Unix time as a UTC date (`YYYY-MM-DD`), which is the format of `--accept-clock`.
@@ -67,7 +67,7 @@ pub struct ClusterClocks {
     local_clock: Arc<dyn Clock>,
     peer_samples: Mutex<BTreeMap<NodeId, ClockSample>>,
     /// The Raft status, which lists the current members. Unset until the node participates in consensus.
-    status: OnceLock<watch::Receiver<Status>>,
+    raft_status: OnceLock<watch::Receiver<Status>>,
     /// Whether this node has already logged the warning that its clock deviates from the other nodes' clocks.
     has_warned_of_skew: AtomicBool,
     /// The last local clock reading that passed the check for clock jumps. Jumps are measured against this reading, so
@@ -102,7 +102,7 @@ impl ClusterClocks {
         Self {
             local_clock: local,
             peer_samples: Mutex::default(),
-            status: OnceLock::new(),
+            raft_status: OnceLock::new(),
             has_warned_of_skew: AtomicBool::new(false),
             last_accepted_sample: Mutex::default(),
             confirmed_date_unix_ms: None,
@@ -124,7 +124,7 @@ impl ClusterClocks {
     pub fn next_log_time(&self, head: &Head) -> Result<Option<LogTime>, ClockJump> {
         let unix_millis = self.unix_millis();
         let stamp = Some(LogTime::from_unix_millis(unix_millis));
-        let Some(status) = self.status.get().map(watch::Receiver::borrow) else { return Ok(stamp) };
+        let Some(status) = self.raft_status.get().map(watch::Receiver::borrow) else { return Ok(stamp) };
         if !status.members.voters.keys().eq([&status.id]) {
             return Ok(stamp);
         }
@@ -137,7 +137,10 @@ impl ClusterClocks {
         let is_accepted =
             self.confirmed_date_unix_ms.is_some_and(|day| (day / DAY_MS).abs_diff(unix_millis / DAY_MS) <= 1);
         if head.batch > 0 && unix_millis.saturating_sub(baseline_ms) > CLOCK_JUMP_MS_MAX && !is_accepted {
-            return Err(ClockJump { unix_millis, days_ahead: (unix_millis - head.log_time.unix_millis()) / DAY_MS });
+            return Err(ClockJump {
+                unix_millis,
+                days_since_last_batch: (unix_millis - head.log_time.unix_millis()) / DAY_MS,
+            });
         }
         *last_accepted = Some(ClockSample { unix_millis, received_at: Instant::now() });
         Ok(stamp)
@@ -146,7 +149,7 @@ impl ClusterClocks {
     /// How far this node's clock is ahead of the median, in milliseconds; negative if it is behind.
     pub fn offset_from_median_ms(&self) -> i64 {
         let local = saturating::to_i64(self.local_clock.unix_millis());
-        let members = self.status.get().map(|status| Arc::clone(&status.borrow().members));
+        let members = self.raft_status.get().map(|status| Arc::clone(&status.borrow().members));
         let is_member = |node: NodeId| members.as_ref().is_none_or(|members| members.address(node).is_some());
         let peer_samples = self.peer_samples.lock();
         let samples = peer_samples
@@ -160,7 +163,7 @@ impl ClusterClocks {
     }
 
     /// Appends this node's time to a response.
-    pub(crate) fn append_time(&self, response: &Bytes) -> Bytes {
+    pub(crate) fn append_local_timestamp(&self, response: &Bytes) -> Bytes {
         [response.as_ref(), &self.local_clock.unix_millis().to_be_bytes()].concat().into()
     }
 
@@ -190,15 +193,17 @@ impl ClusterClocks {
 
     /// Restricts the median to the clocks of current members, because responses from removed nodes may still arrive.
     pub(crate) fn track_membership(&self, status: watch::Receiver<Status>) {
-        self.status.get_or_init(|| status);
+        self.raft_status.get_or_init(|| status);
     }
 }
 
-/// Provides log time, which is this node's clock clamped to within [`DEVIATION_MAX_MS`] of the cluster's median.
+/// Provides log time, which is this node's clock clamped to within [`DEVIATION_FROM_MEDIAN_MS_MAX`] of the cluster's
+/// median.
 impl Clock for ClusterClocks {
     fn unix_millis(&self) -> u64 {
         let offset_ms = if is_injected(InjectedBug::SingleClockTrusted) { 0 } else { self.offset_from_median_ms() };
-        let excess = offset_ms.saturating_sub(offset_ms.clamp(-DEVIATION_MAX_MS, DEVIATION_MAX_MS));
+        let excess =
+            offset_ms.saturating_sub(offset_ms.clamp(-DEVIATION_FROM_MEDIAN_MS_MAX, DEVIATION_FROM_MEDIAN_MS_MAX));
         let is_wrong = excess != 0;
         if is_wrong && !self.has_warned_of_skew.swap(is_wrong, Ordering::Relaxed) {
             tracing::warn!(
@@ -287,7 +292,7 @@ mod tests {
         let clocks = ClusterClocks::new(Arc::new(TestClock(AtomicU64::new(local))));
         for (node, time) in (1..).zip(others) {
             let other = ClusterClocks::new(Arc::new(TestClock(AtomicU64::new(*time))));
-            let response = other.append_time(&Bytes::from_static(b"granted"));
+            let response = other.append_local_timestamp(&Bytes::from_static(b"granted"));
             let response = clocks.strip_and_record_peer_time(node, Instant::now(), response);
             assert_eq!(response.unwrap().as_ref(), b"granted");
         }
@@ -317,7 +322,8 @@ mod tests {
     async fn clocks_of_former_members_do_not_count() {
         let clocks = ClusterClocks::new(Arc::new(TestClock(AtomicU64::new(BASE_TIME_MS))));
         for (node, time) in [(1, BASE_TIME_MS), (2, BASE_TIME_MS - DAY), (3, BASE_TIME_MS - DAY)] {
-            let sample = ClusterClocks::new(Arc::new(TestClock(AtomicU64::new(time)))).append_time(&Bytes::new());
+            let sample =
+                ClusterClocks::new(Arc::new(TestClock(AtomicU64::new(time)))).append_local_timestamp(&Bytes::new());
             clocks.strip_and_record_peer_time(node, Instant::now(), sample).unwrap();
         }
         assert_eq!(clocks.unix_millis(), BASE_TIME_MS - DAY + 1_000);
@@ -333,7 +339,7 @@ mod tests {
         let local: Arc<dyn Clock> = clock.clone();
         let clocks = ClusterClocks::new(local);
         for node in [2, 3] {
-            let response = clocks.append_time(&Bytes::new());
+            let response = clocks.append_local_timestamp(&Bytes::new());
             clocks.strip_and_record_peer_time(node, Instant::now(), response).unwrap();
         }
         tokio::time::advance(Duration::from_secs(5)).await;

@@ -13,8 +13,8 @@ use ledger::protocol::Protocol;
 use serde::{Deserialize, Serialize};
 use service::resources;
 use service::settings::{
-    AddressList, ConfigFault, LogFormat, MemberList, check_range, cluster_name, deserialize_byte_count,
-    loopback_address, parse_byte_count, tls_files, trim_setting,
+    AddressList, ConfigFault, LogFormat, MemberList, check_range, deserialize_byte_count, loopback_address,
+    parse_byte_count, resolve_cluster_name, tls_files, trim_setting,
 };
 use state::FlushThresholds;
 use storage::KvOptions;
@@ -235,27 +235,27 @@ pub struct NodeConfig {
     /// The directory of the node's data.
     pub data_dir: PathBuf,
     /// The address that gRPC listens on.
-    pub listen: SocketAddr,
+    pub grpc_listen_address: SocketAddr,
     /// The address that HTTP listens on.
-    pub http_listen: SocketAddr,
+    pub http_listen_address: SocketAddr,
     /// The gRPC address that others connect to; `None` means the listening address.
-    pub advertise: Option<String>,
+    pub advertised_grpc_address: Option<String>,
     /// The HTTP address that others connect to; `None` means the listening address.
-    pub http_advertise: Option<String>,
+    pub advertised_http_address: Option<String>,
     /// The initial members of the cluster.
     pub members: MemberList,
     /// Whether this node may form the cluster.
-    pub initialize: bool,
+    pub may_initialize_cluster: bool,
     /// Whether the `--initialize` flag was given but is ignored, because the `--initialize-until` time has passed.
-    pub has_initialize_expired: bool,
+    pub has_initialize_deadline_passed: bool,
     /// The addresses of statically configured validators, which do not announce themselves to the node.
     pub validators: AddressList,
     /// The size of the largest bundle that the node validates itself even when validators are available.
-    pub local_validation_bytes: usize,
+    pub local_validation_bytes_max: usize,
     /// The file with the node's private key.
     pub key_file: PathBuf,
     /// The value of `--accept-lost`. If it is `key`, the node replaces a lost key file instead of refusing to start.
-    pub accept_lost: Option<String>,
+    pub accepted_data_loss: Option<String>,
     /// Certificate files; `None` leaves connections unsecured.
     pub tls: Option<Files>,
     /// The minimum election timeout. The actual timeout is randomised up to 1.23 times this value.
@@ -267,11 +267,11 @@ pub struct NodeConfig {
     /// The size of the Raft log that triggers compaction, in bytes.
     pub log_bytes_max: Option<u64>,
     /// The database's block cache size, background thread count and write rate limit.
-    pub table_options: KvOptions,
+    pub database_options: KvOptions,
     /// The memory limit, in bytes, of the filter that detects new ids without a disk read.
-    pub filter_bytes: usize,
+    pub id_filter_bytes_max: usize,
     /// The number of changed rows that triggers a flush.
-    pub flush_rows: usize,
+    pub flush_threshold_rows: usize,
     /// The rate limit and interval for scrubbing.
     pub scrub: ScrubOptions,
     /// The maximum number of admitted transactions that are awaiting an outcome.
@@ -284,15 +284,15 @@ pub struct NodeConfig {
     /// jump to this date.
     pub confirmed_date_unix_ms: Option<u64>,
     /// Whether the node assumes that the ledger has governors, as set by `--governed`.
-    pub expects_governors: bool,
+    pub expects_governed_ledger: bool,
     /// The state hash from `--accept-state`. The node accepts a snapshot with this hash even without a co-signature.
     pub accepted_state_hash: Option<ledger::Hash>,
     /// Milliseconds added to this node's clock, for tests; 0 in production.
     pub clock_offset_ms: i64,
     /// The newest protocol version that the node supports. Lower than the binary's version only in upgrade tests.
-    pub protocol_newest: Protocol,
+    pub newest_supported_protocol: Protocol,
     /// The test harness's cost model for delaying submissions, as text. For benchmarks only.
-    pub cost_model: Option<String>,
+    pub benchmark_cost_model: Option<String>,
     /// The format of log lines.
     pub log_format: LogFormat,
 }
@@ -303,18 +303,18 @@ pub struct ValidatorConfig {
     /// The ledger's name.
     pub cluster: String,
     /// The address that gRPC listens on.
-    pub listen: SocketAddr,
+    pub grpc_listen_address: SocketAddr,
     /// The address that HTTP listens on.
-    pub http_listen: SocketAddr,
+    pub http_listen_address: SocketAddr,
     /// The gRPC address that nodes connect to; `None` means the listening address.
-    pub advertise: Option<String>,
+    pub advertised_grpc_address: Option<String>,
     /// The nodes that the validator announces itself to.
     pub nodes: AddressList,
     /// The file with the validator's private key.
     pub key_file: PathBuf,
     /// The value of `--accept-lost`. If it is `key`, the validator replaces a lost key file instead of refusing to
     /// start.
-    pub accept_lost: Option<String>,
+    pub accepted_data_loss: Option<String>,
     /// Certificate files; `None` leaves connections unsecured.
     pub tls: Option<Files>,
     /// The maximum number of bundles that are validated concurrently.
@@ -322,7 +322,7 @@ pub struct ValidatorConfig {
     /// Threads for parallel work; 0 means one per core.
     pub compute_threads: usize,
     /// Artificial delay of each response, per transaction in the bundle; for benchmarks only.
-    pub wait_per_transaction: Duration,
+    pub artificial_delay_per_transaction: Duration,
     /// The format of log lines.
     pub log_format: LogFormat,
 }
@@ -352,42 +352,42 @@ impl TryFrom<NodeSettings> for NodeConfig {
         let is_too_late = has_deadline_passed(settings.initialize_until.as_deref().unwrap_or_default())?;
         Ok(Self {
             id,
-            cluster: cluster_name(settings.cluster)?,
+            cluster: resolve_cluster_name(settings.cluster)?,
             key_file: settings.key_file.unwrap_or_else(|| data_dir.join("node.key")),
-            accept_lost: settings.accept_lost,
+            accepted_data_loss: settings.accept_lost,
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             data_dir,
-            listen,
-            http_listen: settings.http_listen.unwrap_or_else(|| loopback_address(7480)),
-            advertise,
-            http_advertise: trim_setting("--http-advertise", settings.http_advertise)?,
+            grpc_listen_address: listen,
+            http_listen_address: settings.http_listen.unwrap_or_else(|| loopback_address(7480)),
+            advertised_grpc_address: advertise,
+            advertised_http_address: trim_setting("--http-advertise", settings.http_advertise)?,
             members,
-            initialize: initialize && !is_too_late,
-            has_initialize_expired: initialize && is_too_late,
+            may_initialize_cluster: initialize && !is_too_late,
+            has_initialize_deadline_passed: initialize && is_too_late,
             validators: settings.validators.unwrap_or_default(),
-            local_validation_bytes: settings.local_validation_bytes.unwrap_or(32 * 1024),
+            local_validation_bytes_max: settings.local_validation_bytes.unwrap_or(32 * 1024),
             election_timeout: settings.election_timeout_ms.map(Duration::from_millis),
             rtt_max: settings.max_rtt_ms.map(validate_rtt_max).transpose()?,
             preferred_leaders: parse_preferred_leaders(settings.preferred_leaders.as_deref().unwrap_or_default())?,
             log_bytes_max: settings.log_bytes_max,
-            filter_bytes: resolve_filter_bytes(settings.filter_bytes)?,
-            table_options: resolve_table_options(
+            id_filter_bytes_max: resolve_id_filter_bytes(settings.filter_bytes)?,
+            database_options: resolve_database_options(
                 settings.cache_bytes,
                 settings.background_threads,
                 settings.write_bytes_per_second,
             )?,
-            flush_rows: check_range("--flush-rows", settings.flush_rows, 1_000..=1_000_000)?
+            flush_threshold_rows: check_range("--flush-rows", settings.flush_rows, 1_000..=1_000_000)?
                 .unwrap_or(FlushThresholds::default().row_count),
             scrub: resolve_scrub_options(settings.scrub_bytes_per_second, settings.scrub_interval.as_deref())?,
             queued_transactions_max: settings.queued_transactions_max,
             client_rate: resolve_client_rate(settings.client_rate_max, settings.client_burst_max)?,
             compute_threads: settings.compute_threads.unwrap_or(0),
             confirmed_date_unix_ms: settings.accept_clock.as_deref().map(parse_date_as_unix_ms).transpose()?,
-            expects_governors: settings.governed.unwrap_or(false),
+            expects_governed_ledger: settings.governed.unwrap_or(false),
             accepted_state_hash: settings.accept_state.as_deref().map(parse_state_hash).transpose()?,
             clock_offset_ms: settings.clock_offset_ms.unwrap_or(0),
-            protocol_newest: settings.protocol_newest.and_then(Protocol::new).unwrap_or(Protocol::NEWEST),
-            cost_model: settings.cost_model,
+            newest_supported_protocol: settings.protocol_newest.and_then(Protocol::new).unwrap_or(Protocol::NEWEST),
+            benchmark_cost_model: settings.cost_model,
             log_format: settings.log_format.unwrap_or_default(),
         })
     }
@@ -426,7 +426,7 @@ fn parse_preferred_leaders(text: &str) -> Result<Vec<u64>, ConfigFault> {
     })
 }
 
-fn resolve_table_options(
+fn resolve_database_options(
     cache: Option<usize>,
     threads: Option<i32>,
     rate: Option<i64>,
@@ -436,14 +436,15 @@ fn resolve_table_options(
     Ok(KvOptions {
         block_cache_bytes: check_range("--cache-bytes", cache, 1 << 20..=memory.unwrap_or(1 << 40))?
             .unwrap_or(default.block_cache_bytes),
-        background_jobs: check_range("--background-threads", threads, 2..=64)?.unwrap_or(default.background_jobs),
+        background_thread_count: check_range("--background-threads", threads, 2..=64)?
+            .unwrap_or(default.background_thread_count),
         write_bytes_per_second: check_range("--write-bytes-per-second", rate, 1 << 20..=1 << 40)?
             .unwrap_or(default.write_bytes_per_second),
         ..default
     })
 }
 
-fn resolve_filter_bytes(configured: Option<usize>) -> Result<usize, ConfigFault> {
+fn resolve_id_filter_bytes(configured: Option<usize>) -> Result<usize, ConfigFault> {
     let memory = resources::memory_limit_bytes();
     let default = (memory.unwrap_or_default() / 8).max(state::FILTER_BYTES_DEFAULT);
     Ok(check_range("--filter-bytes", configured, 1 << 20..=memory.unwrap_or(1 << 40))?.unwrap_or(default))
@@ -490,17 +491,17 @@ impl TryFrom<ValidatorSettings> for ValidatorConfig {
         let advertise = trim_setting("--advertise", settings.advertise)?;
         require_advertised_address(listen, advertise.as_deref())?;
         Ok(Self {
-            cluster: cluster_name(settings.cluster)?,
-            listen,
-            http_listen: settings.http_listen.unwrap_or_else(|| loopback_address(7580)),
-            advertise,
+            cluster: resolve_cluster_name(settings.cluster)?,
+            grpc_listen_address: listen,
+            http_listen_address: settings.http_listen.unwrap_or_else(|| loopback_address(7580)),
+            advertised_grpc_address: advertise,
             nodes: settings.nodes.unwrap_or_default(),
             key_file: settings.key_file.unwrap_or_else(|| PathBuf::from("data/validator.key")),
-            accept_lost: settings.accept_lost,
+            accepted_data_loss: settings.accept_lost,
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             concurrent_bundles_max: settings.concurrent_bundles_max,
             compute_threads: settings.compute_threads.unwrap_or(0),
-            wait_per_transaction: Duration::from_micros(settings.wait_per_transaction_us.unwrap_or(0)),
+            artificial_delay_per_transaction: Duration::from_micros(settings.wait_per_transaction_us.unwrap_or(0)),
             log_format: settings.log_format.unwrap_or_default(),
         })
     }
@@ -551,8 +552,8 @@ mod tests {
             "id = 4\ncluster = \"venue\"\nmembers = \"3=a:1,4=b:2\"\ninitialize = true\nlog-format = \"json\"",
         );
         let config = NodeConfig::try_from(flags.or(file)).unwrap();
-        assert_eq!((config.id, config.cluster.as_str(), config.initialize), (3, "venue", true));
-        assert_eq!(config.advertise.as_deref(), Some("a:1"));
+        assert_eq!((config.id, config.cluster.as_str(), config.may_initialize_cluster), (3, "venue", true));
+        assert_eq!(config.advertised_grpc_address.as_deref(), Some("a:1"));
         assert_eq!(config.log_format, LogFormat::Json);
         assert_eq!(config.data_dir, PathBuf::from("data/node-3"));
     }
@@ -565,7 +566,7 @@ mod tests {
             let config =
                 NodeConfig::try_from(settings_from_toml(&format!("initialize = true\ninitialize-until = {until:?}")))
                     .unwrap();
-            assert_eq!((config.initialize, config.has_initialize_expired), expected, "{until}");
+            assert_eq!((config.may_initialize_cluster, config.has_initialize_deadline_passed), expected, "{until}");
         }
     }
 
@@ -573,7 +574,7 @@ mod tests {
     fn line_endings_are_trimmed_from_settings() {
         let config =
             NodeConfig::try_from(settings_from_toml("cluster = \"venue\\r\"\nadvertise = \" a:1\\r\\n\"")).unwrap();
-        assert_eq!((config.cluster.as_str(), config.advertise.as_deref()), ("venue", Some("a:1")));
+        assert_eq!((config.cluster.as_str(), config.advertised_grpc_address.as_deref()), ("venue", Some("a:1")));
     }
 
     #[test]
@@ -607,7 +608,7 @@ mod tests {
     fn a_node_that_joins_later_is_not_an_initial_member() {
         let text = "id = 4\nmembers = \"1=a:1,2=b:2\"\nadvertise = \"d:4\"\ninitialize = true";
         let config = NodeConfig::try_from(settings_from_toml(text)).unwrap();
-        assert_eq!((config.advertise.as_deref(), config.members.get(4)), (Some("d:4"), None));
+        assert_eq!((config.advertised_grpc_address.as_deref(), config.members.get(4)), (Some("d:4"), None));
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub(crate) enum ConnectivityRequest {
     /// Requests a [`ConnectivityReport`]. Also reports whether the sender can settle transactions, because the receiver
     /// may be unable to send probes of its own.
     Probe {
-        can_settle: bool,
+        sender_can_settle: bool,
     },
     Relay(RelayRequest),
 }
@@ -105,7 +105,7 @@ impl Connectivity {
     /// Responds to a probe or a relay request. The response to an unknown request is empty.
     pub(crate) async fn respond(&self, request: Option<ConnectivityRequest>) -> Bytes {
         match request {
-            Some(ConnectivityRequest::Probe { can_settle }) => {
+            Some(ConnectivityRequest::Probe { sender_can_settle: can_settle }) => {
                 if can_settle {
                     self.detector().record_healthy_peer(Instant::now());
                 }
@@ -131,7 +131,7 @@ pub(crate) struct ConnectivityMonitor {
     pub(crate) connectivity: Connectivity,
     pub(crate) sequencer: Sequencer,
     pub(crate) state: Arc<LedgerState>,
-    pub(crate) pool: ValidatorPool,
+    pub(crate) validator_pool: ValidatorPool,
     pub(crate) round_trips: RoundTrips,
 }
 
@@ -141,7 +141,7 @@ impl ConnectivityMonitor {
         let sampling_loop = async {
             loop {
                 let sample = self.sample();
-                self.connectivity.detector().record(sample, Instant::now());
+                self.connectivity.detector().record_sample(sample, Instant::now());
                 sleep(SAMPLE_INTERVAL).await;
             }
         };
@@ -164,7 +164,7 @@ impl ConnectivityMonitor {
     async fn probe(self, node: NodeId, address: Address) {
         let (connectivity, sent_at) = (&self.connectivity, Instant::now());
         let request = CONNECTIVITY_PREFIX
-            .encode(&ConnectivityRequest::Probe { can_settle: connectivity.detector().can_settle() });
+            .encode(&ConnectivityRequest::Probe { sender_can_settle: connectivity.detector().can_settle() });
         let timeout = PROBE_TIMEOUT_MIN.max(self.sequencer.options().rtt_max() * 4);
         let response = connectivity.0.peers.call_node(node, &address, Method::Status, request, timeout).await;
         let report =
@@ -186,8 +186,8 @@ impl ConnectivityMonitor {
     /// awaits its governors' approval.
     fn sample(&self) -> Option<ConnectivitySample> {
         let (sequencer, configuration) = (&self.sequencer, self.state.configuration());
-        self.pool.set_standbys(self.standby_validators(configuration.nodes));
-        let supply = self.pool.check_certificate_availability(&configuration.validators);
+        self.validator_pool.set_standbys(self.standby_validators(configuration.nodes));
+        let supply = self.validator_pool.check_certificate_availability(&configuration.validators);
         let status = sequencer.status();
         if !status.members.voters.contains_key(&status.id) || self.state.awaits_restore_approval() {
             return None;
@@ -197,7 +197,7 @@ impl ConnectivityMonitor {
         Some(ConnectivitySample {
             leader,
             is_leader_running: sequencer.has_leader_contact_within(PEER_REPORT_LIFETIME),
-            certificate_supply: supply,
+            certificate_availability: supply,
         })
     }
 

@@ -30,7 +30,7 @@ pub(crate) fn read_data_dir_owner(data_dir: &Path) -> anyhow::Result<(String, u6
 pub(crate) fn ledger_volume(data_dir: &Path, cluster: &str, node: u64) -> RocksVolume {
     RocksVolume {
         path: data_dir.join(LEDGER_DIRECTORY),
-        record_path: data_dir.join(INTEGRITY_FILE),
+        metadata_file_path: data_dir.join(INTEGRITY_FILE),
         identity: data_dir_identity(cluster, node),
         options: KvOptions::default(),
     }

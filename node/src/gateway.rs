@@ -37,7 +37,7 @@ use sequencer::Sequencer;
 use state::LedgerState;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
-use validator::{PolicyWork, ValidatorPool};
+use validator::{PolicyValidationCost, ValidatorPool};
 
 use crate::clocks::ClusterClocks;
 use crate::restore_guard::RestoreGuard;
@@ -51,7 +51,7 @@ pub use delivery::DeliveryTracker;
 pub use forward::{ConfigureFault, ForwardRequest, ForwardResponse};
 pub(crate) use forward::{
     commit_attestation, commit_configuration_change, commit_non_batch_entry, has_membership_mismatch, lock_settings,
-    serve as serve_forward,
+    serve_forwarded_request as serve_forward,
 };
 pub use waiting::BundleWaiters;
 
@@ -83,7 +83,7 @@ const PENDING_ATTESTATION_SPANS_MAX: usize = 1_024;
 const WINDOW_UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Adds artificial delays to submissions, so that a benchmark can simulate a slower ledger. Never used in production.
-pub trait SubmissionDelays: fmt::Debug + Send + Sync {
+pub trait SubmissionDelayModel: fmt::Debug + Send + Sync {
     /// Returns the time at which to admit transactions that arrive now.
     fn admission_time(&self, members: &[Bytes]) -> Instant;
 }
@@ -97,24 +97,24 @@ pub struct GatewayOptions {
     pub queued_bytes_max: usize,
     /// The base limit on in-flight bundles per submission queue, which lets one bundle be validated while another is
     /// sequenced. With more validators, the limit rises to one bundle per validator plus one.
-    pub bundles_in_flight_base: usize,
+    pub bundles_in_flight_base_limit: usize,
     /// The hard limit on in-flight bundles per submission queue.
     pub bundles_in_flight_max: usize,
     /// The maximum number of transactions in a bundle.
     pub bundle_transactions_max: usize,
-    /// The maximum size of a bundle in bytes. The cost of checking signing policies ([`PolicyWork`]) is counted as
-    /// extra bytes.
+    /// The maximum size of a bundle in bytes. The cost of checking signing policies ([`PolicyValidationCost`]) is
+    /// counted as extra bytes.
     pub bundle_bytes_max: usize,
     /// How long an attempt to forward a bundle to the leader may stall. The leader responds within half of this time.
     pub forward_timeout: Duration,
     /// The delay between attempts to certify a bundle or forward it to the leader.
-    pub retry_delay: Duration,
+    pub bundle_retry_delay: Duration,
     /// The retry delay suggested to clients when the gateway is full.
     pub client_retry_delay: Duration,
     /// The rate that one client may submit at; `None` for no limit.
     pub client_rate: Option<ClientRate>,
     /// Delays submissions, for benchmarks.
-    pub artificial_delays: Option<Arc<dyn SubmissionDelays>>,
+    pub artificial_delays: Option<Arc<dyn SubmissionDelayModel>>,
 }
 
 impl Default for GatewayOptions {
@@ -124,12 +124,12 @@ impl Default for GatewayOptions {
         Self {
             queued_transactions_max: 16_384,
             queued_bytes_max: 64 * 1024 * 1024,
-            bundles_in_flight_base: 2,
+            bundles_in_flight_base_limit: 2,
             bundles_in_flight_max: 64,
             bundle_transactions_max: 256,
             bundle_bytes_max: 1024 * 1024,
             forward_timeout: Duration::from_secs(2),
-            retry_delay: Duration::from_millis(20),
+            bundle_retry_delay: Duration::from_millis(20),
             client_retry_delay: Duration::from_millis(50),
             client_rate: None,
             artificial_delays: None,
@@ -141,12 +141,12 @@ impl Default for GatewayOptions {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdmissionRefusal {
     /// The gateway is full.
-    #[error("{queued_count} transactions are waiting; the limit is {queued_max}")]
+    #[error("{queued_transaction_count} transactions are waiting; the limit is {queued_transactions_max}")]
     Overloaded {
         /// The number of transactions queued in the gateway, including the refused submission.
-        queued_count: usize,
+        queued_transaction_count: usize,
         /// The maximum number of transactions that the gateway queues.
-        queued_max: usize,
+        queued_transactions_max: usize,
         /// How long the client should wait before retrying.
         retry_after: Duration,
     },
@@ -165,7 +165,7 @@ pub enum AdmissionRefusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GatewayMetrics {
     /// The number of transactions that the gateway admitted.
-    pub admitted_count: u64,
+    pub admitted_transaction_count: u64,
     /// Transactions refused because the gateway was full.
     pub overload_refusal_count: u64,
     /// The number of bundles that the gateway built and sent for validation.
@@ -173,29 +173,29 @@ pub struct GatewayMetrics {
     /// The number of times that forwarding a bundle to the leader was retried.
     pub forward_retry_count: u64,
     /// Bundles certified again because the validator set changed.
-    pub recertified_count: u64,
+    pub recertified_bundle_count: u64,
     /// Transactions for which an outcome was returned.
-    pub completed_count: u64,
+    pub completed_transaction_count: u64,
     /// Transactions rejected by validation.
-    pub rejected_count: u64,
+    pub rejected_transaction_count: u64,
     /// Transactions whose outcome was reported as unknown.
     pub unknown_outcome_count: u64,
     /// The number of transactions whose outcome was reported as unknown because a signing policy did not authorise
     /// them. They are not counted with the other unknown outcomes.
-    pub unauthorised_count: u64,
+    pub unauthorised_transaction_count: u64,
 }
 
 #[derive(Debug, Default)]
 struct GatewayCounters {
-    admitted_count: AtomicU64,
+    admitted_transaction_count: AtomicU64,
     overload_refusal_count: AtomicU64,
     bundle_count: AtomicU64,
     forward_retry_count: AtomicU64,
-    recertified_count: AtomicU64,
-    completed_count: AtomicU64,
-    rejected_count: AtomicU64,
+    recertified_bundle_count: AtomicU64,
+    completed_transaction_count: AtomicU64,
+    rejected_transaction_count: AtomicU64,
     unknown_outcome_count: AtomicU64,
-    unauthorised_count: AtomicU64,
+    unauthorised_transaction_count: AtomicU64,
 }
 
 /// The gateway's dependencies.
@@ -214,7 +214,7 @@ pub struct GatewayDependencies {
     /// The source of log time, used on the leader.
     pub clocks: Arc<ClusterClocks>,
     /// Watches the newest head.
-    pub heads: watch::Receiver<Head>,
+    pub newest_head: watch::Receiver<Head>,
     /// Watches the number of attestations.
     pub attestation_count: watch::Receiver<u64>,
     /// The metrics that the gateway shares with the state machine.
@@ -241,10 +241,10 @@ struct GatewayInner {
     bundle_waiters: Arc<BundleWaiters>,
     low_latency_queue: mpsc::UnboundedSender<PendingSubmission>,
     bulk_queue: mpsc::UnboundedSender<PendingSubmission>,
-    queued_transactions: AtomicUsize,
+    queued_transaction_count: AtomicUsize,
     queued_bytes: AtomicUsize,
     counters: GatewayCounters,
-    in_flight_by_queue: [Arc<InFlightBundles>; 2],
+    in_flight_bundles_by_lane: [Arc<InFlightBundles>; 2],
     linger_estimator: LingerEstimator,
     in_flight_window: watch::Sender<InFlightWindow>,
     /// Limits the number of tasks that wait for a batch's attestation in order to record a tracing span.
@@ -257,9 +257,9 @@ pub type GatewayPermits = Box<dyn fmt::Debug + Send + Sync>;
 /// A submission whose outcomes are still awaited.
 #[derive(Debug)]
 struct PendingSubmission {
-    stamp: Sequence,
+    arrival_stamp: Sequence,
     transactions: Vec<Bytes>,
-    policy_work: PolicyWork,
+    policy_validation_cost: PolicyValidationCost,
     /// When the submission was admitted.
     admitted_at: Instant,
     deadline: Instant,
@@ -306,16 +306,20 @@ impl Gateway {
             bundle_waiters,
             low_latency_queue: light,
             bulk_queue: bulk,
-            queued_transactions: AtomicUsize::new(0),
+            queued_transaction_count: AtomicUsize::new(0),
             queued_bytes: AtomicUsize::new(0),
             counters: GatewayCounters::default(),
-            in_flight_by_queue: in_flight,
+            in_flight_bundles_by_lane: in_flight,
             linger_estimator: LingerEstimator::default(),
             in_flight_window: watch::Sender::default(),
             attestation_trace_permits: Arc::new(Semaphore::new(PENDING_ATTESTATION_SPANS_MAX)),
         }));
         for (arrivals, in_flight) in [light_arrivals, bulk_arrivals].into_iter().zip(lanes_in_flight) {
-            drop(seams::tasks::spawn(Stage::Bundling.poll(bundler::run(gateway.clone(), arrivals, in_flight))));
+            drop(seams::tasks::spawn(Stage::Bundling.poll(bundler::bundle_submissions(
+                gateway.clone(),
+                arrivals,
+                in_flight,
+            ))));
         }
         drop(seams::tasks::spawn(gateway.clone().adjust_in_flight_window()));
         gateway
@@ -368,16 +372,16 @@ impl Gateway {
         if let Some(long) = members.iter().find(|member| member.len() > limits.transaction_bytes_max) {
             return Ok(self.reject_too_large(&members, long.len()));
         }
-        let policy_work = PolicyWork::estimate(&members);
+        let policy_work = PolicyValidationCost::estimate(&members);
         if policy_work.uses_policies() && self.has_outdated_validators() {
             return Err(AdmissionRefusal::OutdatedValidators);
         }
         let (reply, decisions) = oneshot::channel();
-        let stamp = self.0.dependencies.heads.borrow().size;
+        let stamp = self.0.dependencies.newest_head.borrow().size;
         let pending = PendingSubmission {
-            stamp,
+            arrival_stamp: stamp,
             transactions: members,
-            policy_work,
+            policy_validation_cost: policy_work,
             admitted_at: Instant::now(),
             deadline,
             reply,
@@ -408,13 +412,14 @@ impl Gateway {
         let reason = Rejection::TooLarge { bytes: count(bytes), bytes_max: count(bytes_max) };
         let (reply, decisions) = oneshot::channel();
         members.iter().for_each(|member| self.0.dependencies.metrics.record_rejection(&reason, member));
-        self.0.counters.rejected_count.fetch_add(count(members.len()), Ordering::Relaxed);
+        self.0.counters.rejected_transaction_count.fetch_add(count(members.len()), Ordering::Relaxed);
         drop(reply.send(members.iter().map(|_| Decision::Rejected(reason.clone())).collect()));
         decisions
     }
 
     fn reserve_queue_capacity(&self, pending: &PendingSubmission) -> Result<(), AdmissionRefusal> {
-        let GatewayInner { options, queued_transactions, queued_bytes, counters, .. } = &*self.0;
+        let GatewayInner { options, queued_transaction_count: queued_transactions, queued_bytes, counters, .. } =
+            &*self.0;
         let count = pending.transactions.len();
         let queued = queued_transactions.fetch_add(count, Ordering::AcqRel) + count;
         let bytes = queued_bytes.fetch_add(pending.total_bytes(), Ordering::AcqRel) + pending.total_bytes();
@@ -423,24 +428,24 @@ impl Gateway {
             counters.overload_refusal_count.fetch_add(saturating::to_u64(count), Ordering::Relaxed);
             let retry_after = options.client_retry_delay;
             return Err(AdmissionRefusal::Overloaded {
-                queued_count: queued,
-                queued_max: options.queued_transactions_max,
+                queued_transaction_count: queued,
+                queued_transactions_max: options.queued_transactions_max,
                 retry_after,
             });
         }
-        counters.admitted_count.fetch_add(saturating::to_u64(count), Ordering::Relaxed);
+        counters.admitted_transaction_count.fetch_add(saturating::to_u64(count), Ordering::Relaxed);
         Ok(())
     }
 
     fn release_queue_capacity(&self, transactions: usize, bytes: usize) {
-        let queued_transactions = self.0.queued_transactions.fetch_sub(transactions, Ordering::AcqRel);
+        let queued_transactions = self.0.queued_transaction_count.fetch_sub(transactions, Ordering::AcqRel);
         let queued_bytes = self.0.queued_bytes.fetch_sub(bytes, Ordering::AcqRel);
         assert!(queued_transactions >= transactions && queued_bytes >= bytes, "a submission leaves the queue once");
     }
 
     /// Returns the number of admitted transactions that are awaiting an outcome.
-    pub fn queued_transactions(&self) -> usize {
-        self.0.queued_transactions.load(Ordering::Acquire)
+    pub fn queued_transaction_count(&self) -> usize {
+        self.0.queued_transaction_count.load(Ordering::Acquire)
     }
 
     /// Returns the total size of the admitted transactions that are awaiting an outcome.
@@ -450,7 +455,7 @@ impl Gateway {
 
     /// Returns the number of in-flight bundles for each submission queue, labelled `light` and `bulk`.
     pub fn bundles_in_flight(&self) -> [(&'static str, usize); 2] {
-        let [light, bulk] = &self.0.in_flight_by_queue;
+        let [light, bulk] = &self.0.in_flight_bundles_by_lane;
         [("light", light.count()), ("bulk", bulk.count())]
     }
 
@@ -464,15 +469,15 @@ impl Gateway {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counters = &self.0.counters;
         GatewayMetrics {
-            admitted_count: read(&counters.admitted_count),
+            admitted_transaction_count: read(&counters.admitted_transaction_count),
             overload_refusal_count: read(&counters.overload_refusal_count),
             bundle_count: read(&counters.bundle_count),
             forward_retry_count: read(&counters.forward_retry_count),
-            recertified_count: read(&counters.recertified_count),
-            completed_count: read(&counters.completed_count),
-            rejected_count: read(&counters.rejected_count),
+            recertified_bundle_count: read(&counters.recertified_bundle_count),
+            completed_transaction_count: read(&counters.completed_transaction_count),
+            rejected_transaction_count: read(&counters.rejected_transaction_count),
             unknown_outcome_count: read(&counters.unknown_outcome_count),
-            unauthorised_count: read(&counters.unauthorised_count),
+            unauthorised_transaction_count: read(&counters.unauthorised_transaction_count),
         }
     }
 }

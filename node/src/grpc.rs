@@ -43,8 +43,11 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent calls and streams per connection. A client that needs more should open a stream and
 /// send batches.
-pub(crate) const STREAMS_MAX: u32 = 1_024;
-const _: () = assert!(SUBSCRIPTIONS_PER_CONNECTION_MAX < STREAMS_MAX, "subscriptions leave streams for calls");
+pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 1_024;
+const _: () = assert!(
+    SUBSCRIPTIONS_PER_CONNECTION_MAX < STREAMS_PER_CONNECTION_MAX,
+    "subscriptions leave streams for calls"
+);
 /// The maximum number of calls per connection that a client may cancel before the server accepts them. Exceeding it
 /// closes the connection, to prevent rapid reset attacks (CVE-2023-44487).
 ///
@@ -52,9 +55,9 @@ const _: () = assert!(SUBSCRIPTIONS_PER_CONNECTION_MAX < STREAMS_MAX, "subscript
 /// connection could abort a snapshot transfer.
 const ABANDONED_CALLS_MAX: usize = 2_048;
 /// Length of the HTTP/2 preface, with which every connection begins, in bytes (RFC 9113, section 3.4).
-pub(crate) const PREFACE_BYTES: usize = 24;
+pub(crate) const HTTP2_PREFACE_BYTES: usize = 24;
 /// How often the node's health is reported to grpc.health.v1.
-const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
+const HEALTH_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// The name under which the `Ledger` service is reported in `grpc.health.v1`.
 const LEDGER_SERVICE: &str = "seriatim.v1.Ledger";
 
@@ -138,7 +141,7 @@ pub async fn serve(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_pending_accept_reset_streams(Some(ABANDONED_CALLS_MAX))
         .layer(tower::layer::layer_fn(CallMetricsService))
         .layer(tower::layer::layer_fn(CallTrackingService))
@@ -157,6 +160,6 @@ async fn report_health(api: Api, reporter: HealthReporter) {
             reporter.set_service_status(LEDGER_SERVICE, status).await;
             last_reported_status = Some(status);
         }
-        tokio::time::sleep(HEALTH_INTERVAL).await;
+        tokio::time::sleep(HEALTH_REPORT_INTERVAL).await;
     }
 }

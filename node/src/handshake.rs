@@ -19,7 +19,7 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum StartupStage {
     /// The node started with an empty disk and does not participate in consensus yet.
-    StartedEmpty,
+    StartedWithEmptyDisk,
     /// The node is opening its disk.
     OpeningDisk,
     /// The node runs and belongs to no cluster.
@@ -31,7 +31,7 @@ pub enum StartupStage {
         /// The registered nodes and their keys, as far as this node knows.
         registered_nodes: BTreeMap<u64, Party>,
         /// Whether a majority has confirmed that `registered_nodes` is up to date.
-        is_confirmed: bool,
+        is_node_list_confirmed: bool,
     },
 }
 

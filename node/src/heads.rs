@@ -39,7 +39,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::collection::SignatureCollection;
-use self::statements::{Statement, StatementCaches};
+use self::statements::{CosignableStatement, StatementCaches};
 use crate::peers::Peers;
 use crate::round_trips::RoundTrips;
 
@@ -56,7 +56,7 @@ const SIGNED_HEADS_MAX: usize = 64;
 
 /// A node's signed head for one batch.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-struct HeadStatement {
+struct NodeSignedHead {
     node: u64,
     head: Head,
     signature: HeadSignature,
@@ -68,14 +68,14 @@ pub struct HeadDivergence {
     /// A description of the divergence and the remedy.
     pub message: String,
     /// Whether a voter contradicts this replica and no majority confirms it. If so, the replica serves no clients.
-    pub is_disputed: bool,
+    pub is_local_head_disputed: bool,
 }
 
 /// A replica's progress: the index of its last applied log entry, and its last batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct ReplicaProgress {
     applied_index: u64,
-    batch: u64,
+    last_batch_number: u64,
     /// The checkpoint of the signing policies, from protocol 11. Encoded only if present, because older binaries refuse
     /// trailing bytes.
     #[borsh(skip)]
@@ -90,7 +90,7 @@ struct HeadComparison {
     divergences_by_node: BTreeMap<u64, String>,
 }
 
-impl HeadStatement {
+impl NodeSignedHead {
     /// Encodes the signed head, followed by the replica's progress if given. The progress is optional because binaries
     /// older than protocol 6 refuse trailing bytes.
     fn encode(&self, progress: Option<ReplicaProgress>) -> Bytes {
@@ -117,12 +117,13 @@ impl ReplicaProgress {
         {
             return Some(difference);
         }
-        let is_missing_batches =
-            |one: Self, other: Self| one.applied_index >= other.applied_index && one.batch < other.batch;
+        let is_missing_batches = |one: Self, other: Self| {
+            one.applied_index >= other.applied_index && one.last_batch_number < other.last_batch_number
+        };
         (is_missing_batches(self, other) || is_missing_batches(other, self)).then(|| {
             format!(
                 "this replica is at batch {} after log entry {}, and the other at batch {} after entry {}",
-                self.batch, self.applied_index, other.batch, other.applied_index
+                self.last_batch_number, self.applied_index, other.last_batch_number, other.applied_index
             )
         })
     }
@@ -131,7 +132,7 @@ impl ReplicaProgress {
 /// Exchanges heads with the other nodes, and retains the co-signed heads for receipts.
 #[derive(Debug)]
 pub struct HeadExchange {
-    key: SigningKey,
+    signing_key: SigningKey,
     sequencer: Sequencer,
     state: Arc<LedgerState>,
     peers: Peers,
@@ -140,7 +141,7 @@ pub struct HeadExchange {
     statement_caches: StatementCaches,
     round_trips: RoundTrips,
     /// The members that responded late to a recent signature request, and are therefore not waited for.
-    overdue_members: Mutex<BTreeSet<u64>>,
+    slow_member_ids: Mutex<BTreeSet<u64>>,
     /// Notified whenever a signed head is stored.
     head_stored_signal: watch::Sender<()>,
     /// The largest log size that a receipt request has needed a signed head to cover. Raising it triggers a head
@@ -162,7 +163,7 @@ impl HeadExchange {
         newest: watch::Receiver<Head>,
     ) -> Arc<Self> {
         let heads = Arc::new(Self {
-            key,
+            signing_key: key,
             sequencer,
             state,
             peers,
@@ -170,7 +171,7 @@ impl HeadExchange {
             signed_heads: Mutex::default(),
             statement_caches: StatementCaches::default(),
             round_trips,
-            overdue_members: Mutex::default(),
+            slow_member_ids: Mutex::default(),
             head_stored_signal: watch::Sender::new(()),
             requested_log_size: watch::Sender::default(),
             last_divergence: Mutex::default(),
@@ -233,7 +234,7 @@ impl HeadExchange {
     }
 
     fn sign_locally(&self, head: Head) -> SignedHead {
-        SignedHead { head, signatures: vec![head.sign(&self.key)] }
+        SignedHead { head, signatures: vec![head.sign(&self.signing_key)] }
     }
 
     async fn run(self: Arc<Self>) {
@@ -292,7 +293,7 @@ impl HeadExchange {
 
     /// Returns this replica's newest head, with the applied log index and batch number at that head.
     fn local_progress(&self) -> (Head, ReplicaProgress) {
-        let (position, head) = self.state.position_and_head();
+        let (position, head) = self.state.raft_position_and_head();
         let index = position
             .and_then(|position| AppliedPosition::decode(&position))
             .map_or(0, |applied| applied.last_entry.index);
@@ -300,7 +301,7 @@ impl HeadExchange {
             head,
             ReplicaProgress {
                 applied_index: index,
-                batch: head.batch,
+                last_batch_number: head.batch,
                 policy_checkpoint: self.state.policy_checkpoint(),
             },
         )
@@ -308,13 +309,13 @@ impl HeadExchange {
 
     async fn exchange_head(&self, head: Head, progress: ReplicaProgress) -> HeadComparison {
         let status = self.sequencer.status();
-        let local = HeadStatement { node: status.id, head, signature: head.sign(&self.key) };
+        let local = NodeSignedHead { node: status.id, head, signature: head.sign(&self.signing_key) };
         let request = local.encode(self.peers.incarnation().map(|_| progress));
         let mut collection = SignatureCollection::begin(self, &status.members, &request);
         let (mut agreeing, mut differences) = (Vec::new(), BTreeMap::new());
         let mut compare = |node: u64, response: Option<Bytes>| {
             let (statement, peer_progress) =
-                HeadStatement::decode(&response?).filter(|(it, _)| self.is_authentic(node, it))?;
+                NodeSignedHead::decode(&response?).filter(|(it, _)| self.is_authentic(node, it))?;
             match self
                 .describe_head_mismatch(&head, &statement.head)
                 .or_else(|| progress.describe_divergence(peer_progress?))
@@ -343,7 +344,7 @@ impl HeadExchange {
     }
 
     /// Whether a peer's head is signed with the key that is registered for `node`.
-    fn is_authentic(&self, node: u64, statement: &HeadStatement) -> bool {
+    fn is_authentic(&self, node: u64, statement: &NodeSignedHead) -> bool {
         let registered_key: Option<Party> = self.state.configuration().nodes.get(&node).copied();
         let signed = SignedHead { head: statement.head, signatures: vec![statement.signature] };
         statement.node == node && registered_key.is_some_and(|key| signed.signers_among(&[key]) == 1)
@@ -376,7 +377,7 @@ impl HeadExchange {
                 "the ledger of node {local_id} differs from that of nodes {nodes:?}: {first}. Keep every node's data \
                  directory, because after a disk rollback only one node may still hold the acknowledged transactions"
             ),
-            is_disputed: nodes.iter().any(|node| voters.contains_key(node))
+            is_local_head_disputed: nodes.iter().any(|node| voters.contains_key(node))
                 && !are_majority(&[agreeing.as_slice(), &[local_id]].concat()),
         });
         let before = std::mem::replace(&mut *self.last_divergence.lock(), difference.clone());
@@ -405,7 +406,7 @@ impl HeadExchange {
 
     /// Responds to a peer's signed head with this node's signed head for the same batch, after waiting for that batch
     /// to be applied. Also serves requests to co-sign asset descriptions and policy statements.
-    pub(crate) async fn serve(&self, body: &[u8]) -> Result<Bytes, CallError> {
+    pub(crate) async fn serve_signature_request(&self, body: &[u8]) -> Result<Bytes, CallError> {
         if let Some(description) = body.strip_prefix(FirstDescription::TAG) {
             return self.serve_statement::<FirstDescription>(description).await;
         }
@@ -415,7 +416,7 @@ impl HeadExchange {
         let refusal_error =
             |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };
         let (request, peer_progress) =
-            HeadStatement::decode(body).ok_or_else(|| refusal_error("not a head statement"))?;
+            NodeSignedHead::decode(body).ok_or_else(|| refusal_error("not a head statement"))?;
         let batch = request.head.batch;
         let mut newest = self.newest_head.clone();
         // A replica that does not reach the batch in time responds with its newest head.
@@ -427,6 +428,9 @@ impl HeadExchange {
         let head = same_batch
             .or(progress.map(|_| newest))
             .ok_or_else(|| refusal_error("this node does not have that batch"))?;
-        Ok(HeadStatement { node: self.sequencer.id(), head, signature: head.sign(&self.key) }.encode(progress))
+        Ok(
+            NodeSignedHead { node: self.sequencer.id(), head, signature: head.sign(&self.signing_key) }
+                .encode(progress),
+        )
     }
 }

@@ -28,7 +28,7 @@ use std::time::Duration;
 use seams::sync::Mutex;
 use seams::{Clock, Compute, offload};
 use sequencer::NodeId;
-use storage::{DataKind, KvStore, KvVolume, StorageFault};
+use storage::{KvStore, KvVolume, StorageFault, StoredDataKind};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -45,7 +45,7 @@ pub(crate) use self::survey::{REPAIR_REQUEST_PREFIX as SURVEY, RepairPeerRequest
 pub use crate::replica_options::ScrubOptions;
 
 /// The minimum interval between log messages about a repair's progress.
-const ACTIVITY_LOG_INTERVAL: Duration = Duration::from_secs(3);
+const REPAIR_PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A node's corruption findings, scrub progress and repair state. The state survives restarts of the replica within one
 /// process, and clones share it.
@@ -69,20 +69,20 @@ struct IntegrityTrackerInner {
 
 #[derive(Debug, Default)]
 struct IntegrityState {
-    record: IntegrityRecord,
+    persistent_record: IntegrityRecord,
     /// Whether the file that records corruption and repairs was itself corrupt at startup. If so, evidence of an
     /// interrupted repair may be lost.
     was_record_corrupt: bool,
     /// How often each kind of data was reported as corrupt, including repetitions.
-    corruption_report_counts: BTreeMap<DataKind, u64>,
+    corruption_report_counts: BTreeMap<StoredDataKind, u64>,
     scrub_progress: ScrubProgress,
     /// The files that are read only at startup. `None` in the simulator, which has no such files.
     startup_files: Option<StartupFiles>,
-    startup_findings: Vec<String>,
+    startup_file_faults: Vec<String>,
     /// A status message for operators that describes the repair's current step.
     repair_activity: Option<String>,
     last_logged_activity: Option<(String, Instant)>,
-    tables: Option<Weak<dyn KvStore>>,
+    table_store: Option<Weak<dyn KvStore>>,
     /// The number of planned repairs that were abandoned since the last successful repair.
     abandoned_repair_count: u32,
     /// The holder and expiry time of the repair lease, which allows one node at a time to stop for a planned repair.
@@ -118,7 +118,7 @@ impl IntegrityTracker {
             volume,
             clock,
             state: Mutex::new(IntegrityState {
-                record,
+                persistent_record: record,
                 was_record_corrupt: was_record_lost,
                 ..IntegrityState::default()
             }),
@@ -155,26 +155,26 @@ impl IntegrityTracker {
 
     /// Whether corruption was found in the tables, and is not repaired yet.
     pub fn has_corrupt_tables(&self) -> bool {
-        self.state().record.table_corruption.is_some()
+        self.state().persistent_record.table_corruption.is_some()
     }
 
     /// Fails if the tables are known to be corrupt, and so must not be copied.
     pub(crate) fn require_intact_tables(&self) -> Result<(), StorageFault> {
-        let Some(finding) = self.state().record.table_corruption.clone() else { return Ok(()) };
+        let Some(finding) = self.state().persistent_record.table_corruption.clone() else { return Ok(()) };
         let subject = format!("the ledger of node {}", self.0.node);
         let detail = format!("{finding}. Use another node until this one is repaired");
         Err(StorageFault::corruption(crate::data_dir::LEDGER_DIRECTORY.as_ref(), subject, detail))
     }
 
     /// Records a storage error if it indicates corruption. Blocks while newly detected corruption is written to disk.
-    fn report_fault(&self, kind: DataKind, fault: &StorageFault) {
+    fn report_fault(&self, kind: StoredDataKind, fault: &StorageFault) {
         if !fault.is_corruption() {
             return;
         }
         let is_new = {
             let mut state = self.state();
             *state.corruption_report_counts.entry(kind).or_default() += 1;
-            state.record.add_corruption_report(kind, fault.message_without_advice())
+            state.persistent_record.add_corruption_report(kind, fault.message_without_advice())
         };
         if is_new {
             tracing::error!(?kind, "found corruption: {}", fault.message_without_advice());
@@ -185,7 +185,7 @@ impl IntegrityTracker {
 
     fn save(&self) -> Result<(), StorageFault> {
         let _writing = self.0.write_lock.lock();
-        let record = self.state().record.clone();
+        let record = self.state().persistent_record.clone();
         record.write(&*self.0.volume)
     }
 
@@ -198,7 +198,7 @@ impl IntegrityTracker {
     }
 
     /// Runs a blocking call outside the async runtime.
-    async fn offload<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         compute: &dyn Compute,
         call: impl FnOnce(&Self) -> T + Send + 'static,
@@ -209,7 +209,8 @@ impl IntegrityTracker {
 
     fn set_repair_activity(&self, activity: String) {
         let mut state = self.state();
-        let should_log = |(text, at): &(String, Instant)| *text != activity && at.elapsed() >= ACTIVITY_LOG_INTERVAL;
+        let should_log =
+            |(text, at): &(String, Instant)| *text != activity && at.elapsed() >= REPAIR_PROGRESS_LOG_INTERVAL;
         if state.last_logged_activity.as_ref().is_none_or(should_log) {
             tracing::warn!("this node has corrupt tables. {activity}");
             state.last_logged_activity = Some((activity.clone(), Instant::now()));
@@ -219,7 +220,7 @@ impl IntegrityTracker {
 
     /// Whether any task still has the previous replica's tables open.
     pub(crate) fn has_open_tables(&self) -> bool {
-        self.state().tables.as_ref().is_some_and(|tables| tables.strong_count() > 0)
+        self.state().table_store.as_ref().is_some_and(|tables| tables.strong_count() > 0)
     }
 
     fn pending_repair(&self) -> Option<RepairMode> {

@@ -27,7 +27,9 @@ use tokio::time::timeout;
 pub(crate) use self::demotion::Demotion;
 pub(crate) use self::history::TransferHistory;
 pub(crate) use self::successor::{LEADERSHIP_OFFER_PREFIX, respond_to_offer};
-pub(crate) use self::trial::{PROGRESS_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX, respond_to_progress_request};
+pub(crate) use self::trial::{
+    PROGRESS_REQUEST_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX, respond_to_progress_request,
+};
 use crate::connectivity::Connectivity;
 use crate::gateway::DeliveryTracker;
 use crate::heads::HeadExchange;
@@ -46,7 +48,7 @@ pub(crate) struct Leadership {
     pub(crate) peers: Peers,
     pub(crate) connectivity: Connectivity,
     pub(crate) head_exchange: Arc<HeadExchange>,
-    pub(crate) deliveries: DeliveryTracker,
+    pub(crate) bundle_deliveries: DeliveryTracker,
     pub(crate) link_activity: LinkActivity,
     /// Whether this node has unresolved corruption.
     pub(crate) has_corruption: Box<dyn Fn() -> bool + Send + Sync>,
@@ -59,7 +61,7 @@ pub(crate) struct Leadership {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HandoverReason {
     /// The operator prefers the given node as the leader.
-    Preference(NodeId),
+    PreferredLeader(NodeId),
     /// The leader has corrupt data, but can keep leading.
     Corruption,
     /// The leader is about to stop for a repair.
@@ -71,7 +73,7 @@ pub(crate) enum HandoverReason {
 impl HandoverReason {
     const fn description(self) -> &'static str {
         match self {
-            Self::Preference(_) => "to a preferred leader",
+            Self::PreferredLeader(_) => "to a preferred leader",
             Self::Corruption | Self::Repair => "because this node has corrupt data",
             Self::Removal => "because this node is being removed",
             Self::Shutdown => "because this node is stopping",
@@ -80,12 +82,18 @@ impl HandoverReason {
 }
 
 /// Runs the background tasks that manage leadership. Never returns.
-pub(crate) async fn run(leadership: OpaqueArc<Leadership>) {
+pub(crate) async fn run_background_tasks(leadership: OpaqueArc<Leadership>) {
     let (history, demotion) = (
         leadership.transfer_history.record_transfers(&leadership),
         leadership.demotion.run_recovery_checks(&leadership),
     );
-    futures::future::join4(history, demotion, Box::pin(monitor::run(&leadership)), preference::run(&leadership)).await;
+    futures::future::join4(
+        history,
+        demotion,
+        Box::pin(monitor::monitor_leader_progress(&leadership)),
+        preference::enforce_leader_preference(&leadership),
+    )
+    .await;
 }
 
 /// Transfers leadership to the best voter. Does nothing if this node does not lead.
@@ -98,7 +106,7 @@ pub(crate) async fn hand_over(leadership: &Leadership, reason: HandoverReason) -
     if status.members.voters.len() == 1 {
         return Err(MemberFault::Refused("this node is the only voter".to_owned()));
     }
-    let chosen_successor = successor::choose(leadership, reason).await;
+    let chosen_successor = successor::choose_successor(leadership, reason).await;
     let node = chosen_successor.ok_or_else(|| MemberFault::Refused(NO_SUCCESSOR_MESSAGE.to_owned()))?;
     tracing::info!(node, "transferring leadership {}", reason.description());
     // Apply an outer timeout too, because an uncommitted membership change can keep the transfer from starting.

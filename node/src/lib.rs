@@ -36,4 +36,4 @@ mod data_dir;
 pub mod roles;
 pub mod backup;
 
-pub use state_transfer::GOVERNED_QUERY;
+pub use state_transfer::GOVERNANCE_QUERY_MESSAGE;

@@ -115,7 +115,7 @@ pub fn request_limits() -> Vec<Limit> {
         },
         Limit {
             name: "incomplete_bytes_max",
-            value: Bytes(message_limits::INCOMPLETE_BYTES_MAX),
+            value: Bytes(message_limits::INCOMPLETE_MESSAGES_BYTES_MAX),
             description: "Total size of partially received requests",
         },
         Limit {
@@ -125,7 +125,7 @@ pub fn request_limits() -> Vec<Limit> {
         },
         Limit {
             name: "calls_max",
-            value: Count(saturating::to_usize(grpc::STREAMS_MAX)),
+            value: Count(saturating::to_usize(grpc::STREAMS_PER_CONNECTION_MAX)),
             description: "Concurrent gRPC calls per connection",
         },
         Limit {

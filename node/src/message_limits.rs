@@ -23,20 +23,20 @@ use tonic::Status;
 /// The maximum size of a client request, in bytes. It fits a full 4 MiB bundle of submissions in hexadecimal encoding.
 pub const REQUEST_BYTES_MAX: usize = 9 * 1024 * 1024;
 /// The total memory limit for all partially received messages, in bytes.
-pub(crate) const INCOMPLETE_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(crate) const INCOMPLETE_MESSAGES_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The bytes of each message that are exempt from the memory limit, enough for a few settlements.
 const UNMETERED_BYTES_PER_MESSAGE: usize = 16 * 1024;
 const _: () = assert!(
     REQUEST_BYTES_MAX > 2 * ledger::Limits::V1.bundle_bytes_max,
     "the largest group fits a request in hexadecimal"
 );
-const _: () = assert!(REQUEST_BYTES_MAX <= INCOMPLETE_BYTES_MAX, "the largest request can be collected");
+const _: () = assert!(REQUEST_BYTES_MAX <= INCOMPLETE_MESSAGES_BYTES_MAX, "the largest request can be collected");
 /// The timeout for receiving a whole message once it has begun. It allows for 9 MiB at 8 Mbit/s.
 pub(crate) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The retry delay returned to a client whose message is refused at the memory limit.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The size of a gRPC message prefix: a one-byte compression flag and a four-byte length.
-const PREFIX_BYTES: usize = 5;
+const GRPC_PREFIX_BYTES: usize = 5;
 
 /// Tracks the memory held by the incomplete messages of a process. Clones share the counter.
 #[derive(Debug, Clone, Default)]
@@ -74,7 +74,7 @@ impl MessageLimits {
 /// The position in a stream of framed messages.
 #[derive(Debug, Default)]
 struct FramingState {
-    prefix: Vec<u8>,
+    partial_length_prefix: Vec<u8>,
     /// The number of bytes of the current message that have not arrived yet.
     missing_bytes: usize,
 }
@@ -84,23 +84,26 @@ impl FramingState {
     /// message is complete.
     fn advance(&mut self, mut incomplete_bytes: usize, mut bytes: &[u8]) -> usize {
         while !bytes.is_empty() {
-            let needed_bytes =
-                if self.missing_bytes > 0 { self.missing_bytes } else { PREFIX_BYTES - self.prefix.len() };
+            let needed_bytes = if self.missing_bytes > 0 {
+                self.missing_bytes
+            } else {
+                GRPC_PREFIX_BYTES - self.partial_length_prefix.len()
+            };
             let (consumed, rest) = bytes.split_at(needed_bytes.min(bytes.len()));
             bytes = rest;
             incomplete_bytes += consumed.len();
             if self.missing_bytes > 0 {
                 self.missing_bytes -= consumed.len();
             } else {
-                self.prefix.extend_from_slice(consumed);
-                if let [_, length @ ..] = self.prefix.as_slice()
+                self.partial_length_prefix.extend_from_slice(consumed);
+                if let [_, length @ ..] = self.partial_length_prefix.as_slice()
                     && let Ok(length) = <[u8; 4]>::try_from(length)
                 {
                     self.missing_bytes = saturating::to_usize(u32::from_be_bytes(length));
-                    self.prefix.clear();
+                    self.partial_length_prefix.clear();
                 }
             }
-            if self.missing_bytes == 0 && self.prefix.is_empty() {
+            if self.missing_bytes == 0 && self.partial_length_prefix.is_empty() {
                 incomplete_bytes = 0;
             }
         }
@@ -138,7 +141,9 @@ impl<B> MeteredBody<B> {
             return Ok(());
         }
         let extra_bytes = charge - self.charged_bytes;
-        if self.limits.buffered_bytes.fetch_add(extra_bytes, Ordering::AcqRel) + extra_bytes > INCOMPLETE_BYTES_MAX {
+        if self.limits.buffered_bytes.fetch_add(extra_bytes, Ordering::AcqRel) + extra_bytes
+            > INCOMPLETE_MESSAGES_BYTES_MAX
+        {
             self.limits.release(extra_bytes);
             let message = "too many large requests are being received at once".to_owned();
             return Err(Problem { message, ..Problem::overloaded(RETRY_AFTER) }.into());
@@ -232,7 +237,7 @@ mod tests {
     fn framed_message(length: u32) -> Vec<u8> {
         let mut bytes = vec![0];
         bytes.extend_from_slice(&length.to_be_bytes());
-        bytes.resize(PREFIX_BYTES + usize::try_from(length).unwrap(), 7);
+        bytes.resize(GRPC_PREFIX_BYTES + usize::try_from(length).unwrap(), 7);
         bytes
     }
 
@@ -248,7 +253,7 @@ mod tests {
                 peak = peak.max(limits.buffered_bytes.load(Ordering::Acquire));
             }
             assert_eq!(limits.buffered_bytes.load(Ordering::Acquire), 0);
-            assert!(peak < 100_000 - UNMETERED_BYTES_PER_MESSAGE + PREFIX_BYTES, "{peak}");
+            assert!(peak < 100_000 - UNMETERED_BYTES_PER_MESSAGE + GRPC_PREFIX_BYTES, "{peak}");
             assert_eq!(peak > 0, chunk_bytes < 1 << 20);
         }
     }
@@ -265,7 +270,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_large_messages_are_refused_at_the_memory_limit() {
-        let limits = MessageLimits { buffered_bytes: Arc::new(AtomicUsize::new(INCOMPLETE_BYTES_MAX)) };
+        let limits = MessageLimits { buffered_bytes: Arc::new(AtomicUsize::new(INCOMPLETE_MESSAGES_BYTES_MAX)) };
         let refused =
             limits.meter_grpc_stream(chunked_body(&framed_message(30_000), 8_000, false)).collect().await.unwrap_err();
         assert_eq!(Problem::from(refused).kind, ProblemKind::Overloaded);

@@ -10,11 +10,11 @@ use sequencer::NodeId;
 
 use crate::connectivity::{self, ConnectivityRequest};
 use crate::integrity::{RepairPeerRequest, SURVEY};
-use crate::leadership::{LEADERSHIP_OFFER_PREFIX, PROGRESS_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX};
+use crate::leadership::{LEADERSHIP_OFFER_PREFIX, PROGRESS_REQUEST_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX};
 use crate::network::TrafficClass;
 use crate::peers::{Peers, REMOVAL_INQUIRY, strip_envelope};
-use crate::restore_guard::LINEAGE_PREFIX;
-use crate::state_transfer::{GOVERNED_QUERY, STATE_TRANSFER, StateRequest};
+use crate::restore_guard::LINEAGE_QUERY_PREFIX;
+use crate::state_transfer::{GOVERNANCE_QUERY_MESSAGE, STATE_TRANSFER, StateRequest};
 
 /// A decoded request from another node or a validator. A `None` payload means that the request kind is known, but its
 /// body could not be decoded.
@@ -24,14 +24,14 @@ pub(crate) enum PeerRequest {
     Sequencer(Method),
     ForwardBundle,
     ExchangeHead,
-    Validate,
+    ValidateBundle,
     AnnounceValidator,
     /// Asks which node listens at an address.
     Handshake,
     /// Asks whether the ledger has governors.
     GovernanceQuery,
     /// Asks for the nodes of this cluster, and of the clusters from whose backups it was restored.
-    LineageQuery,
+    RestoreLineageQuery,
     /// Checks that a member responds.
     Probe,
     /// Asks which members this node can reach, or asks it to relay a call.
@@ -41,7 +41,7 @@ pub(crate) enum PeerRequest {
     /// Asks whether this node can take over as leader. The payload is the leader's list of preferred leaders.
     LeadershipOffer(Option<Vec<NodeId>>),
     /// Asks this node to report the bundles that it could not deliver to the leader, or to test its replication speed.
-    Progress(Option<ProgressRequest>),
+    ReplicationProgress(Option<ProgressRequest>),
     /// Test data that another voter sends to measure replication speed. This node acknowledges the data after syncing
     /// its log.
     ReplicationTrialData,
@@ -61,11 +61,11 @@ impl PeerRequest {
             | Method::ReadIndex => Self::Sequencer(method),
             Method::Forward => Self::ForwardBundle,
             Method::ExchangeHead => Self::ExchangeHead,
-            Method::Validate => Self::Validate,
+            Method::Validate => Self::ValidateBundle,
             Method::AnnounceValidator => Self::AnnounceValidator,
             Method::Status if Peers::has_envelope(message) => Self::decode_prefixed(&strip_envelope(message.clone())),
-            Method::Status if message == GOVERNED_QUERY => Self::GovernanceQuery,
-            Method::Status if LINEAGE_PREFIX.matches(message) => Self::LineageQuery,
+            Method::Status if message == GOVERNANCE_QUERY_MESSAGE => Self::GovernanceQuery,
+            Method::Status if LINEAGE_QUERY_PREFIX.matches(message) => Self::RestoreLineageQuery,
             Method::Status => Self::Handshake,
         }
     }
@@ -79,8 +79,8 @@ impl PeerRequest {
             Self::Repair(SURVEY.decode(body).unwrap_or(RepairPeerRequest::GetReport))
         } else if LEADERSHIP_OFFER_PREFIX.matches(body) {
             Self::LeadershipOffer(LEADERSHIP_OFFER_PREFIX.decode(body))
-        } else if PROGRESS_PREFIX.matches(body) {
-            Self::Progress(PROGRESS_PREFIX.decode(body))
+        } else if PROGRESS_REQUEST_PREFIX.matches(body) {
+            Self::ReplicationProgress(PROGRESS_REQUEST_PREFIX.decode(body))
         } else if TRIAL_DATA_PREFIX.matches(body) {
             Self::ReplicationTrialData
         } else if REMOVAL_INQUIRY.matches(body) {
@@ -95,7 +95,11 @@ impl PeerRequest {
     pub(crate) const fn needs_envelope(&self) -> bool {
         !matches!(
             self,
-            Self::Validate | Self::AnnounceValidator | Self::Handshake | Self::GovernanceQuery | Self::LineageQuery
+            Self::ValidateBundle
+                | Self::AnnounceValidator
+                | Self::Handshake
+                | Self::GovernanceQuery
+                | Self::RestoreLineageQuery
         )
     }
 
@@ -113,7 +117,7 @@ impl PeerRequest {
     pub(crate) const fn traffic_class(&self) -> TrafficClass {
         if matches!(
             self,
-            Self::Sequencer(Method::RaftSnapshotChunk) | Self::StateTransfer(Some(StateRequest::Chunk { .. }))
+            Self::Sequencer(Method::RaftSnapshotChunk) | Self::StateTransfer(Some(StateRequest::GetChunk { .. }))
         ) {
             TrafficClass::Bulk
         } else if matches!(self, Self::ReplicationTrialData) {

@@ -35,7 +35,7 @@ use ledger::check::LedgerIdentity;
 use seams::sync::Mutex;
 use seams::{Address, Entropy, TaskGroup, Transport};
 use sequencer::{LogExtent, NodeId, Sequencer, StartFault, Status};
-use state::{DiskLineage, Incarnation, NodeStart};
+use state::{DiskStartupHistory, Incarnation, NodeStart};
 use storage::LogEngine;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -51,7 +51,7 @@ pub(crate) use self::envelope::is_from_other_node;
 pub use self::envelope::{claimed_senders, strip_envelope};
 pub use self::refusal::Exclusion;
 pub(crate) use self::removal::REMOVAL_INQUIRY_PREFIX as REMOVAL_INQUIRY;
-pub use self::undo::undo_removal;
+pub use self::undo::undo_node_removal;
 
 /// How long a warning is shown after a peer reports, without confirmation, that this node is excluded from the cluster.
 /// The duration exceeds the probe interval.
@@ -76,7 +76,7 @@ pub struct PeerOptions {
 pub(crate) struct PeersDependencies {
     pub(crate) node: NodeId,
     pub(crate) identity: LedgerIdentity,
-    pub(crate) key: Party,
+    pub(crate) public_key: Party,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) log: Arc<dyn LogEngine>,
@@ -91,8 +91,8 @@ struct PeersInner {
     options: PeerOptions,
     dependencies: PeersDependencies,
     /// The history of process starts recorded on this node's disk, which lets peers detect a rollback or a clone.
-    disk_lineage: DiskLineage,
-    vote_at_start: (u64, NodeId),
+    disk_lineage: DiskStartupHistory,
+    raft_vote_at_startup: (u64, NodeId),
     /// The Raft status, which is set once the sequencer runs.
     status: OnceLock<watch::Receiver<Status>>,
     state: Mutex<PeersState>,
@@ -108,7 +108,7 @@ struct PeersInner {
 
 #[derive(Debug)]
 struct PeersState {
-    record: NodeRecord,
+    node_record: NodeRecord,
     peers: BTreeMap<NodeId, PeerState>,
     first_election: FirstElectionDelay,
     /// Whether the other voters are being asked about this node's removal.
@@ -120,7 +120,7 @@ struct PeersState {
 
 impl PeersState {
     const fn is_excluded_or_closed(&self) -> bool {
-        self.record.exclusion.is_some() || self.is_closed
+        self.node_record.exclusion.is_some() || self.is_closed
     }
 }
 
@@ -129,11 +129,11 @@ impl PeersState {
 struct PeerState {
     /// The disk history of the process that currently represents this peer, and the end index of the log entries that
     /// the process has acknowledged.
-    accepted_disk: Option<(DiskLineage, u64)>,
+    accepted_disk_and_log_end: Option<(DiskStartupHistory, u64)>,
     /// Identifies the peer's latest process that has exchanged votes or entries with this process.
-    last_raft_participant: Option<NodeStart>,
+    last_raft_process_start: Option<NodeStart>,
     /// The peer's last unconfirmed claim that this node is excluded, and the time of that claim.
-    exclusion_claim: Option<(Exclusion, Instant)>,
+    unconfirmed_exclusion_claim: Option<(Exclusion, Instant)>,
     /// The address at which this peer's current process has responded.
     responding_address: Option<Address>,
     /// The address that this peer's current process advertises.
@@ -143,14 +143,14 @@ struct PeerState {
     address_change_requested_by: Option<NodeStart>,
     /// A pending address change: the peer's old address in the Raft membership, and the new address at which it
     /// responded.
-    address_change: Option<(Address, Address)>,
+    pending_address_change: Option<(Address, Address)>,
     /// The start nonce of a peer process that can send to this node but cannot be called back. Its messages are
     /// accepted because no other process responds with its node id.
     unreachable_process_nonce: Option<u64>,
     /// The start nonce of an excluded process that uses this peer's node id, and the reason for its exclusion.
-    excluded_process: Option<(u64, Exclusion)>,
+    excluded_process_nonce_and_reason: Option<(u64, Exclusion)>,
     /// Possible addresses of the peer, keyed by the member that reported each.
-    address_hints: BTreeMap<NodeId, Address>,
+    address_hints_by_reporter: BTreeMap<NodeId, Address>,
     is_searching_for_address: bool,
     /// Whether the peer runs an older binary that does not support envelopes (the headers that identify a message's
     /// sender).
@@ -185,16 +185,19 @@ impl Peers {
         record.write(log).await.map_err(StartFault::Log)?;
         // A node with an empty log does not delay its first election, because it is either forming a cluster or not yet
         // a voter.
-        let first_election =
-            FirstElectionDelay::new(if disk.log_end == 0 { Duration::ZERO } else { options.first_election_grace });
+        let first_election = FirstElectionDelay::new(if disk.log_end_index == 0 {
+            Duration::ZERO
+        } else {
+            options.first_election_grace
+        });
         Ok(Ok(Self(Arc::new(PeersInner {
             options,
             dependencies,
             disk_lineage: disk,
-            vote_at_start: extent.vote,
+            raft_vote_at_startup: extent.vote_term_and_node,
             status: OnceLock::new(),
             state: Mutex::new(PeersState {
-                record,
+                node_record: record,
                 peers: BTreeMap::new(),
                 first_election,
                 is_checking_removal: false,
@@ -225,14 +228,14 @@ impl Peers {
 
     /// Whether the cluster has registered this process start, so that an older copy of the disk can be detected. Always
     /// true before protocol 6.
-    pub fn is_registered(&self) -> bool {
+    pub fn is_process_start_registered(&self) -> bool {
         self.incarnation().is_none()
             || self.applied_cluster().registered_process_start(self.id()) == Some(self.0.disk_lineage.current_start)
     }
 
     /// Returns the reason why this process is excluded from the cluster, if it is.
     pub fn exclusion(&self) -> Option<Exclusion> {
-        self.state().record.exclusion
+        self.state().node_record.exclusion
     }
 
     /// Watches for a reason why the node has to exit.
@@ -264,7 +267,7 @@ impl Peers {
 
     /// Returns the unverified address last advertised by a node that is not in this node's membership.
     pub(crate) fn claimed_address_of(&self, node: NodeId) -> Option<Address> {
-        self.state().peers.get(&node)?.address_hints.get(&node).cloned()
+        self.state().peers.get(&node)?.address_hints_by_reporter.get(&node).cloned()
     }
 
     /// Returns operator warnings about refused peer processes, unconfirmed reports that this node is excluded from the
@@ -272,11 +275,12 @@ impl Peers {
     pub fn warnings(&self) -> Vec<String> {
         let state = self.state();
         let members = state.peers.iter().filter(|(node, _)| self.membership_address(**node).is_some());
-        let refused = members.filter_map(|(node, peer)| Some((*node, peer.excluded_process?.1)));
+        let refused = members.filter_map(|(node, peer)| Some((*node, peer.excluded_process_nonce_and_reason?.1)));
         let refused =
             refused.map(|(node, exclusion)| format!("a peer was refused: {}", exclusion.operator_advice(node)));
         let claims = state.peers.iter().filter_map(|(node, peer)| {
-            let (claim, _) = peer.exclusion_claim.filter(|(_, at)| at.elapsed() < EXCLUSION_WARNING_DURATION)?;
+            let (claim, _) =
+                peer.unconfirmed_exclusion_claim.filter(|(_, at)| at.elapsed() < EXCLUSION_WARNING_DURATION)?;
             Some(claim.unconfirmed_claim_warning(*node, self.id()))
         });
         refused.chain(claims).chain(self.address_warning()).collect()
@@ -304,13 +308,13 @@ impl Peers {
     /// is excluded from the cluster.
     pub(crate) async fn close(&self) -> Result<(), String> {
         self.stop_admitting_messages();
-        let pending_write = self.state().record.write(&*self.0.dependencies.log);
+        let pending_write = self.state().node_record.write(&*self.0.dependencies.log);
         pending_write.await.map_err(|fault| format!("log: {fault}"))?;
         self.exclusion().map_or(Ok(()), |exclusion| Err(exclusion.operator_advice(self.id())))
     }
 
-    pub(crate) fn key(&self) -> Party {
-        self.0.dependencies.key
+    pub(crate) fn public_key(&self) -> Party {
+        self.0.dependencies.public_key
     }
 
     pub(crate) fn id(&self) -> NodeId {
@@ -330,7 +334,7 @@ impl Peers {
     }
 
     fn incarnation_from_state(&self, state: &PeersState) -> Option<Incarnation> {
-        state.record.incarnation.or_else(|| self.applied_cluster().incarnation())
+        state.node_record.incarnation.or_else(|| self.applied_cluster().incarnation())
     }
 
     fn membership_address(&self, node: NodeId) -> Option<Address> {
@@ -339,8 +343,8 @@ impl Peers {
     }
 
     /// The index after the last entry of this node's log.
-    pub(crate) fn log_end(&self) -> u64 {
-        self.status().last_log_index.map_or(self.0.disk_lineage.log_end, |last| last + 1)
+    pub(crate) fn log_end_index(&self) -> u64 {
+        self.status().last_log_index.map_or(self.0.disk_lineage.log_end_index, |last| last + 1)
     }
 
     /// Returns the ids of the other voters. Uses the applied membership just after startup, until the sequencer has
@@ -353,12 +357,12 @@ impl Peers {
 
     /// Whether this node may vote for `candidate` yet. Votes are delayed in the first election after startup.
     fn may_vote_for(&self, state: &PeersState, candidate: NodeId) -> bool {
-        state.first_election.may_vote_for(candidate, (self.id(), self.log_end()), self.other_voters().into_iter())
+        state.first_election.may_vote_for(candidate, (self.id(), self.log_end_index()), self.other_voters().into_iter())
     }
 
     /// Persists this node's `NodeRecord` in the background. The node then exits if the write fails, or if the record
     /// says that the node is excluded from the cluster.
-    fn save_record(&self, record: &NodeRecord) {
+    fn save_node_record(&self, record: &NodeRecord) {
         let (written, excluded, peers) = (record.write(&*self.0.dependencies.log), record.exclusion, self.clone());
         drop(self.0.tasks.spawn(async move {
             let reason = match (written.await, excluded) {
@@ -376,14 +380,14 @@ impl Peers {
     /// Permanently excludes this node from the cluster, also after restarts.
     fn exclude_self(&self, state: &mut PeersState, exclusion: Exclusion) {
         if !state.is_excluded_or_closed() {
-            state.record.exclusion = Some(exclusion);
-            self.save_record(&state.record);
+            state.node_record.exclusion = Some(exclusion);
+            self.save_node_record(&state.node_record);
         }
     }
 }
 
 impl PeerState {
     fn new_address_for(&self, membership_address: &Address) -> Option<Address> {
-        self.address_change.as_ref().filter(|(from, _)| from == membership_address).map(|(_, to)| to.clone())
+        self.pending_address_change.as_ref().filter(|(from, _)| from == membership_address).map(|(_, to)| to.clone())
     }
 }

@@ -65,7 +65,7 @@ struct ReplicaInner {
     attestation_count: watch::Receiver<u64>,
     validator_service: ValidatorService,
     compute: Arc<dyn Compute>,
-    key: SigningKey,
+    signing_key: SigningKey,
     leadership: OpaqueArc<Leadership>,
     tasks: TaskGroup,
 }
@@ -84,7 +84,7 @@ impl Replica {
 
     /// Returns the public key with which this node signs heads.
     pub fn public_key(&self) -> ledger::Party {
-        self.0.key.party()
+        self.0.signing_key.party()
     }
 
     /// Returns this node's view of the other nodes.
@@ -133,8 +133,8 @@ impl Replica {
 
     /// Returns how far this node's clock has jumped ahead of log time, if the node is the only voter and has stopped
     /// sequencing for that reason.
-    pub fn clock_leap(&self) -> Option<ClockJump> {
-        self.clocks().next_log_time(&self.0.dependencies.heads.borrow()).err()
+    pub fn clock_jump(&self) -> Option<ClockJump> {
+        self.clocks().next_log_time(&self.0.dependencies.newest_head.borrow()).err()
     }
 
     /// Returns the gateway, which accepts clients' submissions.
@@ -176,7 +176,7 @@ impl Replica {
         let (log, state) = (Arc::clone(&self.0.log), Arc::clone(self.state()));
         let measure = move || {
             let (log, ledger) = (log.bytes_on_disk()?, state.bytes_on_disk()?);
-            Ok(DiskUsage { log_bytes: log, ledger_bytes: ledger, bytes_by_table: state.table_bytes()? })
+            Ok(DiskUsage { log_bytes: log, ledger_bytes: ledger, bytes_by_table: state.disk_bytes_per_table()? })
         };
         offload(self.compute(), measure).await
     }
@@ -197,7 +197,7 @@ impl Replica {
         let state = Arc::clone(self.state());
         // Refuse if no entry has been applied, because a snapshot without an applied position would keep the node from
         // restarting.
-        if state.position().is_none() {
+        if state.applied_raft_position().is_none() {
             return Err("this node has not applied an entry yet".to_owned());
         }
         let integrity = self.0.integrity.clone();
@@ -213,11 +213,11 @@ impl Replica {
 
     /// Watches the newest head.
     pub fn watch_heads(&self) -> watch::Receiver<Head> {
-        self.0.dependencies.heads.clone()
+        self.0.dependencies.newest_head.clone()
     }
 
     /// Returns a receiver that tracks the number of attestations in the ledger.
-    pub fn watch_attestations(&self) -> watch::Receiver<u64> {
+    pub fn watch_attestation_count(&self) -> watch::Receiver<u64> {
         self.0.attestation_count.clone()
     }
 
@@ -227,7 +227,7 @@ impl Replica {
     }
 
     /// Returns the mismatch between this replica's head and its peers' heads, if the last comparison found one.
-    pub fn head_difference(&self) -> Option<HeadDivergence> {
+    pub fn head_divergence(&self) -> Option<HeadDivergence> {
         self.0.head_exchange.last_divergence()
     }
 
@@ -250,7 +250,7 @@ impl Replica {
 
     /// Whether this node has no state yet and is joining a ledger that has governors.
     pub(crate) async fn is_joining_governed_ledger(&self) -> bool {
-        self.0.state_transfer.awaits_first_state().await
+        self.0.state_transfer.needs_initial_cosigned_state().await
     }
 
     /// Initialises a new cluster with the given members.

@@ -25,7 +25,7 @@ pub struct ReplicaOptions {
     /// The ledger to which the replica belongs.
     pub identity: LedgerIdentity,
     /// The key that signs heads. It also signs certificates when this process validates because no validator is available.
-    pub key: SigningKey,
+    pub signing_key: SigningKey,
     /// The sequencer's options, including the node id.
     pub sequencer: sequencer::SequencerOptions,
     /// The addresses of this node and its peers.
@@ -33,9 +33,9 @@ pub struct ReplicaOptions {
     /// The gateway's limits.
     pub gateway: GatewayOptions,
     /// The options of the validator pool that the gateway uses.
-    pub pool: PoolOptions,
+    pub validator_pool: PoolOptions,
     /// The limits on validating bundles for other nodes.
-    pub validation: ServiceOptions,
+    pub validator_service: ServiceOptions,
     /// The amount of in-memory changes that triggers a flush to disk.
     pub flush_thresholds: FlushThresholds,
     /// The memory limit, in bytes, of the filter that lets history lookups skip disk reads.
@@ -43,10 +43,10 @@ pub struct ReplicaOptions {
     /// The maximum size of a log entry that is decoded and checked inline. Larger entries are handed to worker threads.
     pub inline_entry_bytes_max: usize,
     /// The newest protocol version that the replica supports.
-    pub protocol_newest: Protocol,
+    pub newest_supported_protocol: Protocol,
     /// The date to which the operator allows the clock of a single-voter cluster to jump, as the start of that day in
     /// Unix milliseconds.
-    pub accepted_clock_date_ms: Option<u64>,
+    pub allowed_clock_jump_date_ms: Option<u64>,
     /// The hash of a state that the operator accepts when no two members can co-sign it.
     pub accepted_state_hash: Option<Hash>,
     /// Whether the operator has configured this node to treat the ledger as governed, regardless of what the members
@@ -69,9 +69,10 @@ impl ReplicaOptions {
         applied: watch::Receiver<Arc<AppliedCluster>>,
         applied_end: u64,
     ) -> Result<Peers, ReplicaFault> {
-        let (node, identity, key) = (self.sequencer.id, self.identity, self.key.party());
+        let (node, identity, key) = (self.sequencer.id, self.identity, self.signing_key.party());
         let (transport, entropy, log) = (Arc::clone(transport), Arc::clone(entropy), Arc::clone(log));
-        let dependencies = PeersDependencies { node, identity, key, transport, entropy, log, applied_cluster: applied };
+        let dependencies =
+            PeersDependencies { node, identity, public_key: key, transport, entropy, log, applied_cluster: applied };
         let peers = Peers::start(self.peers.clone(), dependencies, applied_end).await?;
         peers.map_err(|exclusion| ReplicaFault::Excluded(exclusion.operator_advice(node)))
     }

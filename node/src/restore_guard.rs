@@ -25,7 +25,7 @@ use crate::peers::Peers;
 
 /// The request for a node's restore history ([`RestoreLineage`]), and the prefix of the response. The request is sent
 /// without an envelope (identity header), which another cluster would refuse.
-pub(crate) const LINEAGE_PREFIX: MessagePrefix = MessagePrefix(b"\xfflineage?\x01");
+pub(crate) const LINEAGE_QUERY_PREFIX: MessagePrefix = MessagePrefix(b"\xfflineage?\x01");
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the initial check for competing restores waits for members that are still opening their data directories.
 const MEMBER_STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ const MEMBER_STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The nodes of a cluster, and of the clusters that it was restored from.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 struct RestoreLineage {
-    node: (NodeId, Party),
+    node_id_and_key: (NodeId, Party),
     incarnation: Option<Incarnation>,
     voters: BTreeSet<NodeId>,
     learners: BTreeSet<NodeId>,
@@ -47,9 +47,10 @@ impl RestoreLineage {
     fn from_peers(peers: &Peers) -> Self {
         let cluster = peers.applied_cluster();
         let has_taken_part = |node| cluster.members.address(node).is_some() || cluster.registered_disk(node).is_some();
-        let (current, predecessors) = cluster.keys.clone().into_iter().partition(|(node, _)| has_taken_part(*node));
+        let (current, predecessors) =
+            cluster.keys_by_node.clone().into_iter().partition(|(node, _)| has_taken_part(*node));
         Self {
-            node: (peers.id(), peers.key()),
+            node_id_and_key: (peers.id(), peers.public_key()),
             incarnation: peers.incarnation(),
             voters: cluster.members.voters.keys().copied().collect(),
             learners: cluster.members.learners.keys().copied().collect(),
@@ -59,7 +60,7 @@ impl RestoreLineage {
     }
 
     fn is_sole_restored_voter(&self) -> bool {
-        !self.former_nodes.is_empty() && self.voters.iter().eq([&self.node.0])
+        !self.former_nodes.is_empty() && self.voters.iter().eq([&self.node_id_and_key.0])
     }
 
     /// Whether the other node belongs to a separate restore of the same original cluster.
@@ -67,8 +68,9 @@ impl RestoreLineage {
         let is_same_cluster = match self.incarnation.zip(other.incarnation) {
             Some((local, other)) => local == other,
             None => {
-                self.node == other.node
-                    || (self.learners.contains(&other.node.0) && other.voters.contains(&self.node.0))
+                self.node_id_and_key == other.node_id_and_key
+                    || (self.learners.contains(&other.node_id_and_key.0)
+                        && other.voters.contains(&self.node_id_and_key.0))
             }
         };
         let is_old_cluster = !other.current_nodes.is_disjoint(&self.former_nodes);
@@ -78,7 +80,7 @@ impl RestoreLineage {
 
 /// Builds the response that lists the nodes of this cluster, and of the clusters that it was restored from.
 pub(crate) fn lineage_response(peers: &Peers) -> Bytes {
-    LINEAGE_PREFIX.encode(&RestoreLineage::from_peers(peers))
+    LINEAGE_QUERY_PREFIX.encode(&RestoreLineage::from_peers(peers))
 }
 
 /// Why a restored node accepts no writes.
@@ -143,7 +145,7 @@ impl RestoreGuard {
         let (mut conflicts, began) = (BTreeMap::new(), Instant::now());
         while RestoreLineage::from_peers(&peers).is_sole_restored_voter() {
             let request_lineage =
-                |at| transport.call(at, Method::Status, Bytes::from_static(LINEAGE_PREFIX.0), HANDSHAKE_TIMEOUT);
+                |at| transport.call(at, Method::Status, Bytes::from_static(LINEAGE_QUERY_PREFIX.0), HANDSHAKE_TIMEOUT);
             let responses = join_all(others.iter().map(request_lineage)).await;
             let (local, mut is_opening) = (RestoreLineage::from_peers(&peers), false);
             for (at, response) in others.iter().zip(responses).filter_map(|(at, response)| Some((at, response.ok()?))) {
@@ -154,9 +156,9 @@ impl RestoreGuard {
                 {
                     is_opening = true;
                 } else if let Some(other) =
-                    LINEAGE_PREFIX.decode::<RestoreLineage>(&response).filter(|other| local.competes_with(other))
+                    LINEAGE_QUERY_PREFIX.decode::<RestoreLineage>(&response).filter(|other| local.competes_with(other))
                 {
-                    conflicts.insert(at.clone(), other.node.0);
+                    conflicts.insert(at.clone(), other.node_id_and_key.0);
                 } else {
                     conflicts.remove(at);
                 }
@@ -185,7 +187,7 @@ mod tests {
     fn lineage(node: u8, current: &[u8], predecessors: &[u8]) -> RestoreLineage {
         let named = |node: &u8| (NodeId::from(*node), SigningKey::from_seed([*node; 32]).party());
         RestoreLineage {
-            node: named(&node),
+            node_id_and_key: named(&node),
             incarnation: None,
             voters: current.iter().copied().map(NodeId::from).collect(),
             learners: BTreeSet::new(),

@@ -41,15 +41,15 @@ pub struct LedgerMachine {
     state: Arc<LedgerState>,
     compute: Arc<dyn Compute>,
     observer: Arc<dyn ApplyObserver>,
-    membership: Mutex<Bytes>,
+    encoded_membership: Mutex<Bytes>,
     heads: watch::Sender<Head>,
     attestation_count: watch::Sender<u64>,
-    cluster: watch::Sender<Arc<AppliedCluster>>,
+    applied_cluster: watch::Sender<Arc<AppliedCluster>>,
     entropy: Arc<dyn Entropy>,
-    flush: Arc<BackgroundFlush>,
+    background_flush: Arc<BackgroundFlush>,
     lookahead: Arc<Lookahead>,
     /// The index after the last entry that this process has applied.
-    next_index: AtomicU64,
+    next_apply_index: AtomicU64,
     metrics: Arc<TransactionMetrics>,
 }
 
@@ -67,9 +67,9 @@ struct BackgroundFlush {
 const FLUSH_THRESHOLD_PERCENT_RANGE: std::ops::Range<usize> = 70..130;
 /// The limit on unflushed changes, as a percentage of the nominal flush threshold. At this limit, the node stops
 /// applying entries until the running flush frees memory.
-const UNFLUSHED_PERCENT_MAX: usize = 220;
+const UNFLUSHED_PERCENT_OF_THRESHOLD_MAX: usize = 220;
 const _: () = assert!(
-    FLUSH_THRESHOLD_PERCENT_RANGE.end < UNFLUSHED_PERCENT_MAX,
+    FLUSH_THRESHOLD_PERCENT_RANGE.end < UNFLUSHED_PERCENT_OF_THRESHOLD_MAX,
     "a background flush starts before applying has to wait for one"
 );
 /// The maximum size of a log entry that is applied on a single thread, which fits a full bundle of unbatched
@@ -91,8 +91,10 @@ const CATCH_UP_ENTRIES_MIN: usize = 128;
 /// Returns how long the gateway delays each bundle while flushes fall behind. The delay grows with the cube of the
 /// excess unflushed data, so that throughput settles at a rate that the disk can sustain.
 pub(crate) fn admission_delay(memory_percent: usize) -> Option<Duration> {
-    let excess = memory_percent.min(UNFLUSHED_PERCENT_MAX).checked_sub(FLUSH_THRESHOLD_PERCENT_RANGE.end)?;
-    let percent = u32::try_from(100 * excess / (UNFLUSHED_PERCENT_MAX - FLUSH_THRESHOLD_PERCENT_RANGE.end)).ok()?;
+    let excess =
+        memory_percent.min(UNFLUSHED_PERCENT_OF_THRESHOLD_MAX).checked_sub(FLUSH_THRESHOLD_PERCENT_RANGE.end)?;
+    let percent =
+        u32::try_from(100 * excess / (UNFLUSHED_PERCENT_OF_THRESHOLD_MAX - FLUSH_THRESHOLD_PERCENT_RANGE.end)).ok()?;
     Some(ADMISSION_DELAY_MAX * percent.pow(3) / 1_000_000)
 }
 
@@ -139,7 +141,9 @@ impl LedgerMachine {
         metrics: Arc<TransactionMetrics>,
         inline_bytes_max: usize,
     ) -> Result<Self, MachineFault> {
-        let membership = read_position(state.position())?.map(|applied| applied.membership).unwrap_or_default();
+        let membership = decode_applied_position(state.applied_raft_position())?
+            .map(|applied| applied.membership)
+            .unwrap_or_default();
         let heads = watch::Sender::new(state.head());
         let attestations = watch::Sender::new(state.proof_status().attestation_count);
         let flush = Arc::new(BackgroundFlush::new(&*entropy));
@@ -150,14 +154,14 @@ impl LedgerMachine {
             state,
             compute,
             observer,
-            membership,
+            encoded_membership: membership,
             heads,
             attestation_count: attestations,
-            cluster,
+            applied_cluster: cluster,
             entropy,
-            flush,
+            background_flush: flush,
             lookahead,
-            next_index: AtomicU64::new(0),
+            next_apply_index: AtomicU64::new(0),
             metrics,
         })
     }
@@ -168,17 +172,17 @@ impl LedgerMachine {
     }
 
     /// Watches the number of attestations.
-    pub fn watch_attestations(&self) -> watch::Receiver<u64> {
+    pub fn watch_attestation_count(&self) -> watch::Receiver<u64> {
         self.attestation_count.subscribe()
     }
 
     /// Watches the cluster configuration as of the last applied entry.
     pub fn watch_cluster(&self) -> watch::Receiver<Arc<AppliedCluster>> {
-        self.cluster.subscribe()
+        self.applied_cluster.subscribe()
     }
 
     fn publish_cluster(&self) -> Result<(), MachineFault> {
-        self.cluster.send_replace(Arc::new(applied_cluster(&self.state)?));
+        self.applied_cluster.send_replace(Arc::new(applied_cluster(&self.state)?));
         Ok(())
     }
 
@@ -191,8 +195,8 @@ impl LedgerMachine {
             return Ok(());
         };
         let after = next.members().ok_or_else(|| MachineFault::new("the membership in a log entry cannot be read"))?;
-        let before = &self.cluster.borrow().members;
-        let Some(change) = unsigned_membership_change(before, &after, &settings.voters) else { return Ok(()) };
+        let before = &self.applied_cluster.borrow().members;
+        let Some(change) = describe_unsigned_membership_change(before, &after, &settings.voters) else { return Ok(()) };
         Err(MachineFault::new(format!(
             "log entry {} {change}, which the governors have not signed. Treat the key of node {} as stolen, keep every \
              data directory as evidence, and restore the ledger from a backup",
@@ -213,7 +217,7 @@ impl LedgerMachine {
                 // Have worker threads decode and check the upcoming entries. A restarted or lagging node did not do so
                 // when the entries were appended.
                 for upcoming_entry in entries.iter().skip(responses.len() + 1).take(step.len() - 1 + ahead) {
-                    if let EntryKind::Entry(bytes) = &upcoming_entry.kind {
+                    if let EntryKind::ApplicationData(bytes) = &upcoming_entry.kind {
                         self.lookahead.schedule(upcoming_entry.id.index, bytes);
                     }
                 }
@@ -222,7 +226,7 @@ impl LedgerMachine {
                 with_reduced_priority_if(is_catching_up, || step.iter().try_for_each(apply))?;
             }
         }
-        if self.state.overlay_memory_percent() >= UNFLUSHED_PERCENT_MAX {
+        if self.state.overlay_memory_percent() >= UNFLUSHED_PERCENT_OF_THRESHOLD_MAX {
             self.wait_for_flush();
         }
         self.flush_if_due()?;
@@ -236,23 +240,27 @@ impl LedgerMachine {
             EntryKind::Blank => None,
             EntryKind::Membership(membership) => {
                 self.check_membership_change(AppliedPosition { last_entry: id, membership: membership.clone() })?;
-                *self.membership.lock() = membership;
+                *self.encoded_membership.lock() = membership;
                 None
             }
-            EntryKind::Entry(bytes) => Some(bytes),
+            EntryKind::ApplicationData(bytes) => Some(bytes),
         };
-        let position = self.encode_position(id);
+        let position = self.encode_applied_position(id);
         let began = Instant::now();
         let before = self.state.head();
         let applied = run_parallel_if_large(&*self.compute, entry.as_ref().map_or(0, Bytes::len), |threads| {
             self.apply_to_state(threads, id.index, entry.as_ref(), &position)
         });
         let applied = applied.map_err(to_machine_fault)?;
-        debug_assert_eq!(self.state.position(), Some(position), "an entry's position is stored with its effects");
+        debug_assert_eq!(
+            self.state.applied_raft_position(),
+            Some(position),
+            "an entry's position is stored with its effects"
+        );
         if is_membership
             || matches!(
                 applied.result,
-                EntryResult::ConfigurationProcessed { has_changed: true } | EntryResult::RegistryUpdated
+                EntryResult::ConfigurationProcessed { has_configuration_changed: true } | EntryResult::RegistryUpdated
             )
         {
             self.publish_cluster()?;
@@ -276,14 +284,14 @@ impl LedgerMachine {
         self.state.apply(threads, index, entry.map(AsRef::as_ref), position.clone())
     }
 
-    fn encode_position(&self, last: EntryId) -> Bytes {
-        AppliedPosition { last_entry: last, membership: self.membership.lock().clone() }.encode()
+    fn encode_applied_position(&self, last: EntryId) -> Bytes {
+        AppliedPosition { last_entry: last, membership: self.encoded_membership.lock().clone() }.encode()
     }
 
     /// Notifies the watchers and the observer of an applied entry. Returns the response for the entry's proposer.
     fn publish_applied_entry(&self, index: u64, before: &Head, applied: &AppliedEntry, began: Instant) -> Bytes {
         assert_head_is_monotonic(before, applied);
-        self.next_index.store(index + 1, Ordering::Relaxed);
+        self.next_apply_index.store(index + 1, Ordering::Relaxed);
         self.record_metrics(applied, began);
         if let EntryResult::AttestationProcessed(Ok(Some(alarm))) = &applied.result {
             tracing::error!(
@@ -311,7 +319,7 @@ impl LedgerMachine {
     fn record_metrics(&self, applied: &AppliedEntry, began: Instant) {
         match &applied.result {
             EntryResult::BundleApplied { batch, .. } => {
-                self.metrics.stages.apply.record(began.elapsed());
+                self.metrics.stage_durations.apply.record(began.elapsed());
                 self.metrics.record_applied_bundle(batch.as_ref().map_or(&[], |batch| batch.records.as_slice()));
             }
             EntryResult::BundleNotAdmitted(_) => self.metrics.record_applied_bundle(&[]),
@@ -326,7 +334,7 @@ impl LedgerMachine {
     /// thread.
     fn wait_for_flush(&self) {
         let _activity = Stage::Apply.activity("waiting for a flush");
-        let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
+        let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.background_flush));
         let (space_sender, space_receiver) = mpsc::channel();
         self.compute.execute(Box::new(move || {
             // Ignore send errors, because the applying thread drops the receiver once it has resumed.
@@ -341,14 +349,15 @@ impl LedgerMachine {
 
     /// Starts a flush in the background if one is due.
     fn flush_if_due(&self) -> Result<(), MachineFault> {
-        if let Some(fault) = self.flush.fault.lock().clone() {
+        if let Some(fault) = self.background_flush.fault.lock().clone() {
             return Err(fault);
         }
         let fill = self.state.overlay_fill_percent();
-        let is_due = fill >= self.flush.threshold_percent.load(Ordering::Relaxed) || self.state.has_pending_export();
-        if is_due && !self.flush.is_running.swap(true, Ordering::AcqRel) {
-            self.flush.threshold_percent.store(random_flush_threshold(&*self.entropy), Ordering::Relaxed);
-            let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
+        let is_due =
+            fill >= self.background_flush.threshold_percent.load(Ordering::Relaxed) || self.state.has_pending_export();
+        if is_due && !self.background_flush.is_running.swap(true, Ordering::AcqRel) {
+            self.background_flush.threshold_percent.store(random_flush_threshold(&*self.entropy), Ordering::Relaxed);
+            let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.background_flush));
             self.compute.execute(Box::new(move || {
                 // Check again that a flush is due, because the applying thread or a snapshot may have flushed in the
                 // meantime.
@@ -370,13 +379,17 @@ impl LedgerMachine {
 /// Returns a log entry's payload, or `None` for a blank entry, a membership entry or a payload longer than `bytes_max`.
 fn small_entry_payload(entry: &CommittedEntry, bytes_max: usize) -> Option<&[u8]> {
     match &entry.kind {
-        EntryKind::Entry(bytes) if bytes.len() <= bytes_max => Some(bytes),
-        EntryKind::Entry(_) | EntryKind::Blank | EntryKind::Membership(_) => None,
+        EntryKind::ApplicationData(bytes) if bytes.len() <= bytes_max => Some(bytes),
+        EntryKind::ApplicationData(_) | EntryKind::Blank | EntryKind::Membership(_) => None,
     }
 }
 
 /// Describes the first addition, promotion or removal of a node that contradicts the governor-signed set of voters.
-fn unsigned_membership_change(before: &Members, after: &Members, signed: &BTreeMap<NodeId, Party>) -> Option<String> {
+fn describe_unsigned_membership_change(
+    before: &Members,
+    after: &Members,
+    signed: &BTreeMap<NodeId, Party>,
+) -> Option<String> {
     let is_added_or_promoted = |node: &NodeId| {
         before.address(*node).is_none() || (after.voters.contains_key(node) && !before.voters.contains_key(node))
     };
@@ -401,7 +414,7 @@ fn assert_head_is_monotonic(before: &Head, applied: &AppliedEntry) {
 fn proposer_response(applied: &AppliedEntry) -> Bytes {
     let has_changed = match &applied.result {
         EntryResult::BundleApplied { batch, .. } => batch.is_some(),
-        EntryResult::ConfigurationProcessed { has_changed } => *has_changed,
+        EntryResult::ConfigurationProcessed { has_configuration_changed: has_changed } => *has_changed,
         EntryResult::AttestationProcessed(stored) => stored.is_ok(),
         EntryResult::BundleNotAdmitted(_) | EntryResult::RegistryUpdated | EntryResult::NothingToReport => false,
     };
@@ -417,7 +430,7 @@ fn applied_cluster(state: &LedgerState) -> Result<AppliedCluster, MachineFault> 
         .ok_or_else(|| MachineFault::new("the membership stored with the ledger's log position cannot be read"))
 }
 
-fn read_position(position: Option<Bytes>) -> Result<Option<AppliedPosition>, MachineFault> {
+fn decode_applied_position(position: Option<Bytes>) -> Result<Option<AppliedPosition>, MachineFault> {
     let Some(position) = position else { return Ok(None) };
     let applied = AppliedPosition::decode(&position);
     applied.map(Some).ok_or_else(|| MachineFault::new("the ledger's position in the log cannot be read"))
@@ -425,7 +438,7 @@ fn read_position(position: Option<Bytes>) -> Result<Option<AppliedPosition>, Mac
 
 impl Machine for LedgerMachine {
     fn applied_position(&self) -> Result<Option<AppliedPosition>, MachineFault> {
-        read_position(self.state.position())
+        decode_applied_position(self.state.applied_raft_position())
     }
 
     fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault> {
@@ -434,23 +447,25 @@ impl Machine for LedgerMachine {
 
     fn on_append(&self, index: u64, entry: &Bytes) {
         self.lookahead.schedule(index, entry);
-        if entry.len() <= self.lookahead.inline_bytes_max && index == self.next_index.load(Ordering::Relaxed) {
+        if entry.len() <= self.lookahead.inline_bytes_max && index == self.next_apply_index.load(Ordering::Relaxed) {
             let (state, entry) = (Arc::clone(&self.state), entry.clone());
             drop(seams::tasks::spawn(async move {
                 // Yield first, so that the tasks that replicate the entry to the followers are not delayed.
                 tokio::task::yield_now().await;
-                Stage::Prepare.measure(|| state.precompute(entry));
+                Stage::Prepare.measure(|| state.precompute_entry_effects(entry));
             }));
         }
     }
 
     fn try_apply(&self, entry: &CommittedEntry) -> Result<Option<Bytes>, MachineFault> {
-        let has_room = || self.state.overlay_memory_percent() < UNFLUSHED_PERCENT_MAX;
+        let has_room = || self.state.overlay_memory_percent() < UNFLUSHED_PERCENT_OF_THRESHOLD_MAX;
         let Some(bytes) = small_entry_payload(entry, self.lookahead.inline_bytes_max).filter(|_| has_room()) else {
             return Ok(None);
         };
         let (began, before) = (Instant::now(), self.state.head());
-        let Some(applied) = Stage::Apply.measure(|| self.state.try_apply(bytes, self.encode_position(entry.id))) else {
+        let Some(applied) = Stage::Apply
+            .measure(|| self.state.try_apply_without_blocking(bytes, self.encode_applied_position(entry.id)))
+        else {
             return Ok(None);
         };
         let response = self.publish_applied_entry(entry.id.index, &before, &applied, began);
@@ -459,7 +474,7 @@ impl Machine for LedgerMachine {
     }
 
     fn durable_index(&self) -> Option<u64> {
-        let applied = read_position(self.state.durable_position()).ok().flatten();
+        let applied = decode_applied_position(self.state.durable_raft_position()).ok().flatten();
         applied.map(|applied| applied.last_entry.index)
     }
 
@@ -477,9 +492,9 @@ impl Machine for LedgerMachine {
 
     fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<AppliedPosition, MachineFault> {
         let position = self.state.finish_restore(sink).map_err(to_machine_fault)?;
-        let applied = read_position(position)?;
+        let applied = decode_applied_position(position)?;
         let applied = applied.ok_or_else(|| MachineFault::new("the snapshot has no log position"))?;
-        *self.membership.lock() = applied.membership.clone();
+        *self.encoded_membership.lock() = applied.membership.clone();
         self.publish_cluster()?;
         self.heads.send_replace(self.state.head());
         self.attestation_count.send_replace(self.state.proof_status().attestation_count);

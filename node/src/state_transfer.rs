@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::download::FetchFault;
 pub(crate) use self::fetch::{DownloadableState, FetchParameters, FetchProgress, StateFetcher};
-pub use self::messages::GOVERNED_QUERY;
+pub use self::messages::GOVERNANCE_QUERY_MESSAGE;
 pub(crate) use self::messages::{STATE_TRANSFER_PREFIX as STATE_TRANSFER, StateRequest};
 use crate::peers::Peers;
 use crate::stop_reason::StopReason;
@@ -60,7 +60,7 @@ pub(crate) struct StateTransfer {
     deferred_offer: watch::Sender<Option<StateOffer>>,
     /// The time and result of the last query to the members about whether the ledger has governors. The lock is held
     /// during a query.
-    governance_query_cache: tokio::sync::Mutex<Option<(Instant, bool)>>,
+    cached_is_governed: tokio::sync::Mutex<Option<(Instant, bool)>>,
     /// When this node last proposed a cluster-wide state export. The lock is held while any export is prepared.
     last_export_proposed_at: tokio::sync::Mutex<Option<Instant>>,
     /// The log indexes of the state exports that are being hashed.
@@ -77,7 +77,7 @@ impl StateTransfer {
         let state_transfer = Arc::new(Self {
             dependencies,
             deferred_offer: watch::Sender::new(None),
-            governance_query_cache: tokio::sync::Mutex::default(),
+            cached_is_governed: tokio::sync::Mutex::default(),
             last_export_proposed_at: tokio::sync::Mutex::default(),
             exports_being_hashed: Mutex::default(),
             last_request_at: Mutex::new(Instant::now()),

@@ -9,10 +9,10 @@ use state::StateFault;
 pub enum ReplicaFault {
     /// The ledger's state cannot be opened.
     #[error(transparent)]
-    State(#[from] StateFault),
+    LedgerState(#[from] StateFault),
     /// The state machine cannot resume.
     #[error(transparent)]
-    Machine(#[from] sequencer::MachineFault),
+    StateMachine(#[from] sequencer::MachineFault),
     /// The sequencer cannot start.
     #[error(transparent)]
     Start(#[from] StartFault),
@@ -65,9 +65,9 @@ impl From<&StateFault> for StopReason {
 impl From<&ReplicaFault> for StopReason {
     fn from(fault: &ReplicaFault) -> Self {
         match fault {
-            ReplicaFault::State(fault) => fault.into(),
-            ReplicaFault::Machine(fault) => Self::from_fault(fault.is_corruption(), fault),
-            ReplicaFault::Start(StartFault::Recovery(fault)) => fault.into(),
+            ReplicaFault::LedgerState(fault) => fault.into(),
+            ReplicaFault::StateMachine(fault) => Self::from_fault(fault.is_corruption(), fault),
+            ReplicaFault::Start(StartFault::RecoveryFailed(fault)) => fault.into(),
             ReplicaFault::Excluded(advice) => Self::Excluded(advice.clone()),
             ReplicaFault::Start(_) | ReplicaFault::Unrepairable(_) => Self::Failed(fault.to_string()),
         }

@@ -44,35 +44,35 @@ impl StageDurations {
 /// Counts the rejections for an already spent input, grouped by the kind of input.
 #[derive(Debug, Default)]
 pub struct ConflictCounts {
-    position: Counter,
-    allocation: Counter,
-    grant: Counter,
-    reference: Counter,
+    position_inputs: Counter,
+    allocation_inputs: Counter,
+    grant_inputs: Counter,
+    referenced_grants: Counter,
 }
 
 impl ConflictCounts {
     /// Returns each counter with its metric label.
     pub const fn by_label(&self) -> [(&'static str, &Counter); 4] {
         [
-            ("position", &self.position),
-            ("allocation", &self.allocation),
-            ("grant", &self.grant),
-            ("reference", &self.reference),
+            ("position", &self.position_inputs),
+            ("allocation", &self.allocation_inputs),
+            ("grant", &self.grant_inputs),
+            ("reference", &self.referenced_grants),
         ]
     }
 
     /// Counts the rejection if it reports an input or a reference input that was already spent.
     fn record(&self, rejection: &Rejection, transaction: &[u8]) {
         if matches!(rejection, Rejection::ReferenceSpent { .. }) {
-            return self.reference.add(1);
+            return self.referenced_grants.add(1);
         }
         let Rejection::InputSpent { input, .. } = rejection else { return };
         let Ok(received) = ReceivedTransaction::decode(transaction) else { return };
         let Intent::Movements(movements) = &received.transaction().body.intent else { return };
         match movements.inputs.get(usize::from(*input)).map(|input| &input.contract) {
-            Some(Contract::Position(_)) => self.position.add(1),
-            Some(Contract::Allocation(_)) => self.allocation.add(1),
-            Some(Contract::Grant(_)) => self.grant.add(1),
+            Some(Contract::Position(_)) => self.position_inputs.add(1),
+            Some(Contract::Allocation(_)) => self.allocation_inputs.add(1),
+            Some(Contract::Grant(_)) => self.grant_inputs.add(1),
             None => {}
         }
     }
@@ -83,7 +83,7 @@ impl ConflictCounts {
 pub struct PolicyRefusalCounts {
     retired_signer: Counter,
     unknown_policy: Counter,
-    foreign_key: Counter,
+    not_a_spend_key: Counter,
     too_few_signatures: Counter,
     invalid_policy_change: Counter,
 }
@@ -94,7 +94,7 @@ impl PolicyRefusalCounts {
         [
             ("retired", &self.retired_signer),
             ("unknown_policy", &self.unknown_policy),
-            ("foreign_key", &self.foreign_key),
+            ("foreign_key", &self.not_a_spend_key),
             ("short_quorum", &self.too_few_signatures),
             ("change", &self.invalid_policy_change),
         ]
@@ -102,29 +102,38 @@ impl PolicyRefusalCounts {
 
     pub(crate) fn record(&self, refusal: &PolicyRefusal) {
         match refusal {
-            PolicyRefusal::Signer { fault: AuthorizationFault::RetiredKeys, .. } => self.retired_signer.add(1),
-            PolicyRefusal::Signer { fault: AuthorizationFault::UnknownPolicy, .. } => self.unknown_policy.add(1),
-            PolicyRefusal::Signer { fault: AuthorizationFault::NotASpendKey(_), .. } => self.foreign_key.add(1),
-            PolicyRefusal::Signer { fault: AuthorizationFault::TooFewSignatures(_), .. } => {
+            PolicyRefusal::UnauthorisedSigner { fault: AuthorizationFault::RetiredKeys, .. } => {
+                self.retired_signer.add(1)
+            }
+            PolicyRefusal::UnauthorisedSigner { fault: AuthorizationFault::UnknownPolicy, .. } => {
+                self.unknown_policy.add(1)
+            }
+            PolicyRefusal::UnauthorisedSigner { fault: AuthorizationFault::NotASpendKey(_), .. } => {
+                self.not_a_spend_key.add(1)
+            }
+            PolicyRefusal::UnauthorisedSigner { fault: AuthorizationFault::TooFewSignatures(_), .. } => {
                 self.too_few_signatures.add(1)
             }
-            PolicyRefusal::Change(_) => self.invalid_policy_change.add(1),
+            PolicyRefusal::InvalidPolicyChange(_) => self.invalid_policy_change.add(1),
             // Skip the other members of an atomic group, so that only the transaction at fault is counted.
-            PolicyRefusal::GroupMember(_) => {}
+            PolicyRefusal::UnauthorisedGroupMember(_) => {}
         }
     }
 }
 
 /// The lowest rejection code.
-const FIRST_CODE: u16 = 100;
+const FIRST_REJECTION_CODE: u16 = 100;
 /// The number of rejection codes that have a counter.
-const CODE_COUNT: u16 = 128;
+const REJECTION_CODE_COUNT: u16 = 128;
 
 const _: () = {
     let mut index = 0;
     while index < CATALOGUE.len() {
         let code = CATALOGUE[index].code;
-        assert!(FIRST_CODE <= code && code - FIRST_CODE < CODE_COUNT, "every reason has a counter");
+        assert!(
+            FIRST_REJECTION_CODE <= code && code - FIRST_REJECTION_CODE < REJECTION_CODE_COUNT,
+            "every reason has a counter"
+        );
         index += 1;
     }
 };
@@ -137,13 +146,13 @@ pub struct RejectionCounts {
 
 impl Default for RejectionCounts {
     fn default() -> Self {
-        Self { by_code: (0..CODE_COUNT).map(|_| Counter::default()).collect() }
+        Self { by_code: (0..REJECTION_CODE_COUNT).map(|_| Counter::default()).collect() }
     }
 }
 
 impl RejectionCounts {
     fn counter(&self, code: u16) -> Option<&Counter> {
-        self.by_code.get(usize::from(code.checked_sub(FIRST_CODE)?))
+        self.by_code.get(usize::from(code.checked_sub(FIRST_REJECTION_CODE)?))
     }
 
     /// Returns the code, name and count of each rejection reason.
@@ -168,7 +177,7 @@ pub struct AppliedOutcomeCounts {
 #[derive(Debug, Default)]
 pub struct TransactionMetrics {
     /// The time that transactions spend in each processing stage.
-    pub stages: StageDurations,
+    pub stage_durations: StageDurations,
     /// Rejections returned by this gateway.
     pub rejections: RejectionCounts,
     /// The rejections caused by a conflict with an earlier transaction.

@@ -12,10 +12,10 @@ use checker::{Chunk, Entry, Finding};
 use client::Total;
 use ledger::{AssetType, Party, Quantity, RecordedOutcome, Rejection, TransactionId};
 
-use crate::index::{BatchIndex, IndexedTransaction, MentionKind, is_command};
+use crate::index::{BatchIndex, IndexedTransaction, OccurrenceKind, is_command};
 use crate::pattern::{
     AccessRole, AmountKind, BalancePattern, BalanceTerm, ClaimedExecution, GroupCompleteness, GroupPattern,
-    MemberOutcome, MemberPattern, OrderPattern, Pattern, RelativeIndex, TransactionPattern, sorted_set,
+    MemberOutcome, MemberPattern, Pattern, RealTimeOrderPattern, RelativeIndex, TransactionPattern, sorted_set,
 };
 
 pub(crate) use facts::{conflicting_transaction, outcome_name};
@@ -27,7 +27,7 @@ pub struct ProofObligation {
     /// group member that the obligation covers.
     pub pattern: Pattern,
     /// The index, within the batch, of the first transaction that the obligation covers.
-    pub first_transaction: usize,
+    pub first_transaction_index: usize,
     /// The concrete amounts, log positions, counters and times, in the order in which the SMT formula declares their
     /// variables.
     pub concrete_values: Vec<i128>,
@@ -41,15 +41,15 @@ pub enum ObligationSubject {
     /// The obligation concerns a single transaction.
     Transaction,
     /// The obligation concerns the atomic group that starts at the obligation's first transaction.
-    Group,
+    AtomicGroup,
     /// The obligation concerns an object (an output, terms or a note). Objects are numbered by first mention.
-    Object(usize),
+    ObjectHistory(usize),
     /// The obligation concerns a party's signing policy.
     Policy {
         /// The owner of the policy.
         party: Party,
         /// For each access to the policy, the transaction that made it.
-        transactions: Vec<usize>,
+        transaction_indexes: Vec<usize>,
     },
 }
 
@@ -57,7 +57,7 @@ impl ProofObligation {
     const fn new(pattern: Pattern, transaction: usize) -> Self {
         Self {
             pattern,
-            first_transaction: transaction,
+            first_transaction_index: transaction,
             concrete_values: Vec::new(),
             subject: ObligationSubject::Transaction,
         }
@@ -66,19 +66,22 @@ impl ProofObligation {
     /// Returns the transaction index for each [element](crate::formula::ViolationLabel::element_index) of the
     /// obligation (a history event, group member or policy access). An event that only records a state at a chunk
     /// boundary maps to `None`.
-    pub(crate) fn element_transactions(&self, index: &BatchIndex<'_>) -> Vec<Option<usize>> {
+    pub(crate) fn transaction_index_per_element(&self, index: &BatchIndex<'_>) -> Vec<Option<usize>> {
         let transaction = |mention| match mention {
-            MentionKind::Access { transaction, .. } => Some(transaction),
-            MentionKind::BoundaryState(_) => None,
+            OccurrenceKind::Access { transaction, .. } => Some(transaction),
+            OccurrenceKind::ChunkBoundaryState(_) => None,
         };
         match &self.subject {
-            ObligationSubject::Transaction => vec![Some(self.first_transaction)],
-            ObligationSubject::Group => index.submissions[index.transactions[self.first_transaction].submission_index]
+            ObligationSubject::Transaction => vec![Some(self.first_transaction_index)],
+            ObligationSubject::AtomicGroup => index.submission_ranges
+                [index.transactions[self.first_transaction_index].submission_index]
                 .clone()
                 .map(Some)
                 .collect(),
-            ObligationSubject::Object(object) => index.history(*object).map(transaction).collect(),
-            ObligationSubject::Policy { transactions, .. } => transactions.iter().copied().map(Some).collect(),
+            ObligationSubject::ObjectHistory(object) => index.history(*object).map(transaction).collect(),
+            ObligationSubject::Policy { transaction_indexes: transactions, .. } => {
+                transactions.iter().copied().map(Some).collect()
+            }
         }
     }
 }
@@ -89,7 +92,7 @@ type ObligationVisitor<'a> = &'a mut dyn FnMut(&ProofObligation);
 struct ClaimedResult {
     claim: ClaimedExecution,
     /// The index of the object access (such as an input) that the transaction's rejection cites as its cause.
-    cited_access: Option<usize>,
+    failed_access_index: Option<usize>,
     conflicting_transaction: Option<TransactionId>,
     /// Whether the evidence lists the output states that the transaction read. This is false in a failed atomic group
     /// that contains a command, because the evidence omits the inputs that the command selected before the rollback.
@@ -98,8 +101,8 @@ struct ClaimedResult {
 }
 
 impl ClaimedResult {
-    fn compare_to_cited_access(&self, access: usize) -> RelativeIndex {
-        match self.cited_access.map(|cited| access.cmp(&cited)) {
+    fn compare_to_failed_access(&self, access: usize) -> RelativeIndex {
+        match self.failed_access_index.map(|cited| access.cmp(&cited)) {
             Some(Ordering::Less) | None => RelativeIndex::Less,
             Some(Ordering::Equal) => RelativeIndex::Equal,
             Some(Ordering::Greater) => RelativeIndex::Greater,
@@ -107,7 +110,7 @@ impl ClaimedResult {
     }
 
     fn conflicting_transaction_for(&self, access: usize) -> Option<TransactionId> {
-        if self.cited_access == Some(access) { self.conflicting_transaction } else { None }
+        if self.failed_access_index == Some(access) { self.conflicting_transaction } else { None }
     }
 }
 
@@ -123,13 +126,13 @@ pub(crate) fn for_each_obligation(
     visit: ObligationVisitor<'_>,
 ) -> Result<(), Finding> {
     let (mut claims, mut amounts) = (Vec::with_capacity(index.transactions.len()), Vec::new());
-    for unit in &index.submissions {
+    for unit in &index.submission_ranges {
         let transactions = &index.transactions[unit.clone()];
         let group = group_pattern(transactions);
         let is_observable = group.as_ref().is_none_or(|group| has_complete_observations(group, transactions));
         if let Some(group) = group.clone() {
             visit(&ProofObligation {
-                subject: ObligationSubject::Group,
+                subject: ObligationSubject::AtomicGroup,
                 ..ProofObligation::new(Pattern::Group(group), unit.start)
             });
         }
@@ -141,14 +144,14 @@ pub(crate) fn for_each_obligation(
                 Some(_) => ClaimedExecution::Skipped,
             };
             let cited_access =
-                if claim == ClaimedExecution::Skipped { None } else { facts::cited_access(index, number) };
+                if claim == ClaimedExecution::Skipped { None } else { facts::failed_access_index(index, number) };
             let claimed_result = ClaimedResult {
                 claim,
-                cited_access,
+                failed_access_index: cited_access,
                 conflicting_transaction: conflicting_transaction(entry),
                 has_observations: is_observable,
             };
-            visit(&order_obligation(index, number, claim));
+            visit(&real_time_order_obligation(index, number, claim));
             visit(&transaction_obligation(index, number, &claimed_result, replay_accepts));
             collect_amounts(index, number, &mut amounts);
             amounts
@@ -169,64 +172,67 @@ fn transaction_obligation(
 ) -> ProofObligation {
     let IndexedTransaction { chunk, entry, .. } = index.transactions[number];
     let body = &entry.received.transaction().body;
-    let inputs = facts::movements(entry).map(|movements| movements.inputs.as_slice()).unwrap_or_default();
+    let inputs = facts::transaction_movements(entry).map(|movements| movements.inputs.as_slice()).unwrap_or_default();
     let untimely = |(access, input)| {
-        facts::expiry_violation(input, chunk.log_time).map(|expiry| (claimed.compare_to_cited_access(access), expiry))
+        facts::expiry_violation(input, chunk.log_time).map(|expiry| (claimed.compare_to_failed_access(access), expiry))
     };
     let pattern = TransactionPattern {
         is_admissible: replay_accepts || facts::is_admissible(chunk, entry),
-        outcome_details_match: facts::outcome_details_match(index, number),
+        outcome_matches_transaction: facts::outcome_matches_transaction(index, number),
         is_expired: body.valid_until <= chunk.log_time,
         is_head_unknown: body.seen_head.is_some_and(|seen| entry.observed_root != Some(seen.log_root)),
         expiry_violations: sorted_set(inputs.iter().enumerate().filter_map(untimely)),
         claimed_result: claimed.claim,
-        cited_role: claimed.cited_access.and_then(|cited| index.accesses(number).nth(cited)).map(|(_, role)| role),
+        failed_access_role: claimed
+            .failed_access_index
+            .and_then(|cited| index.accesses(number).nth(cited))
+            .map(|(_, role)| role),
     };
     ProofObligation::new(Pattern::Transaction(pattern), number)
 }
 
-fn order_obligation(index: &BatchIndex<'_>, number: usize, claim: ClaimedExecution) -> ProofObligation {
+fn real_time_order_obligation(index: &BatchIndex<'_>, number: usize, claim: ClaimedExecution) -> ProofObligation {
     let IndexedTransaction { chunk, entry, .. } = index.transactions[number];
     let to_i128 = |sequence: ledger::Sequence| i128::from(sequence.get());
     let previous = number.checked_sub(1).map(|previous| index.transactions[previous].entry.sequence);
     let next = previous.map_or(to_i128(chunk.before.next), |previous| to_i128(previous) + 1);
     let (position, stamp, responded) = (to_i128(entry.sequence), to_i128(entry.invoked), entry.responded.map(to_i128));
     let head_size = entry.received.transaction().body.seen_head.map(|head| to_i128(head.size));
-    let pattern = OrderPattern {
-        is_position_taken: next > position,
-        stamp_exceeds_position: stamp > position,
-        response_exceeds_position: responded.map(|responded| responded > position),
-        head_exceeds_position: head_size.map(|size| (size > position, claim)),
+    let pattern = RealTimeOrderPattern {
+        is_log_position_taken: next > position,
+        is_sequenced_before_arrival: stamp > position,
+        is_applied_before_response: responded.map(|responded| responded > position),
+        signed_head_exceeds_log_position: head_size.map(|size| (size > position, claim)),
     };
     let numbers = vec![position, next, stamp, responded.unwrap_or(0), head_size.unwrap_or(0)];
-    ProofObligation { concrete_values: numbers, ..ProofObligation::new(Pattern::Order(pattern), number) }
+    ProofObligation { concrete_values: numbers, ..ProofObligation::new(Pattern::RealTimeOrder(pattern), number) }
 }
 
 struct AssetFlow {
     asset: AssetType,
     quantity: Quantity,
-    flow: AmountKind,
+    kind: AmountKind,
 }
 
 /// Fills `amounts` with the amounts that a transaction moves, sorted by asset.
 fn collect_amounts(index: &BatchIndex<'_>, number: usize, amounts: &mut Vec<AssetFlow>) {
     let entry = index.transactions[number].entry;
     amounts.clear();
-    for (object, role) in index.accesses(number).filter(|(_, role)| *role != AccessRole::Reference) {
+    for (object, role) in index.accesses(number).filter(|(_, role)| *role != AccessRole::ReferenceInput) {
         let Some(contract) = index.output(object).map(|output| &output.contract) else { continue };
         let flow = if role == AccessRole::Input {
             AmountKind::Input
         } else {
             AmountKind::Output { has_grant: facts::is_covered_by_grant(entry, contract) }
         };
-        amounts.extend(contract.value().map(|(asset, quantity)| AssetFlow { asset, quantity, flow }));
+        amounts.extend(contract.value().map(|(asset, quantity)| AssetFlow { asset, quantity, kind: flow }));
     }
-    for change in facts::movements(entry).iter().flat_map(|movements| &movements.supply) {
+    for change in facts::transaction_movements(entry).iter().flat_map(|movements| &movements.supply) {
         let issuer_signs = entry.received.transaction().body.signers.contains(&change.asset.issuer);
         amounts.push(AssetFlow {
             asset: change.asset,
             quantity: change.quantity,
-            flow: AmountKind::Supply { issuer_signs },
+            kind: AmountKind::SupplyChange { is_signed_by_issuer: issuer_signs },
         });
     }
     amounts.sort_unstable_by_key(|term| term.asset);
@@ -235,14 +241,14 @@ fn collect_amounts(index: &BatchIndex<'_>, number: usize, amounts: &mut Vec<Asse
 fn balance_obligation(number: usize, amounts: &[AssetFlow]) -> ProofObligation {
     // Sum into `Total`, because the amounts of a valid command can overflow a `Quantity`.
     let (mut inflow, mut outflow) = (Total::default(), Total::default());
-    for AssetFlow { quantity, flow, .. } in amounts {
+    for AssetFlow { quantity, kind: flow, .. } in amounts {
         match flow {
-            AmountKind::Input | AmountKind::Supply { .. } => inflow.add(*quantity),
+            AmountKind::Input | AmountKind::SupplyChange { .. } => inflow.add(*quantity),
             AmountKind::Output { .. } => outflow.add(*quantity),
         }
     }
     let terms =
-        amounts.iter().map(|it| BalanceTerm { kind: it.flow, is_negative: it.quantity.is_negative() }).collect();
+        amounts.iter().map(|it| BalanceTerm { kind: it.kind, is_negative: it.quantity.is_negative() }).collect();
     let numbers = amounts.iter().map(|it| it.quantity.minor_units()).collect();
     ProofObligation {
         concrete_values: numbers,

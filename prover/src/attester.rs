@@ -48,7 +48,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use files::ProverDirectory;
-pub use files::{ReplayArchiveOptions, is_used_directory};
+pub use files::{ReplayArchiveOptions, is_initialised_prover_directory};
 pub use metrics::AttesterMetrics;
 use metrics::ProverState;
 
@@ -104,7 +104,7 @@ impl AttesterOptions {
 #[derive(Debug, Clone)]
 pub struct AttesterDependencies {
     /// The nodes to follow, each with its name.
-    pub nodes: Vec<(String, Arc<dyn LedgerApi>)>,
+    pub named_node_clients: Vec<(String, Arc<dyn LedgerApi>)>,
     /// The wall clock, which is used to measure attestation lag.
     pub clock: Arc<dyn Clock>,
     /// The source of randomness for seeds and jitter.
@@ -137,7 +137,7 @@ impl AttesterDependencies {
         let node = |address: &String| Ok((address.clone(), client::node_at(address, access.tls.as_ref())?));
         let nodes = access.addresses.iter().map(node).collect::<Result<_, ConfigurationFault>>()?;
         Ok(Self {
-            nodes,
+            named_node_clients: nodes,
             clock: Arc::new(SystemClock),
             entropy: Arc::new(OsEntropy),
             checks_synchronously: false,
@@ -150,7 +150,7 @@ impl AttesterDependencies {
     fn client_builder(&self, cluster: ClusterId) -> ClientBuilder {
         let client =
             Client::builder().ledger(cluster).clock(Arc::clone(&self.clock)).entropy(Arc::clone(&self.entropy));
-        self.nodes.iter().fold(client, |client, (_, node)| client.node(Arc::clone(node)))
+        self.named_node_clients.iter().fold(client, |client, (_, node)| client.node(Arc::clone(node)))
     }
 }
 
@@ -174,9 +174,9 @@ pub enum AttesterFault {
 #[derive(Debug)]
 pub struct Attester {
     shared_state: Arc<ProverState>,
-    files: ProverDirectory,
+    directory: ProverDirectory,
     stop_sender: watch::Sender<bool>,
-    follow_task: JoinHandle<()>,
+    ledger_follower_task: JoinHandle<()>,
     head_comparison_task: JoinHandle<()>,
 }
 
@@ -205,7 +205,7 @@ impl Attester {
             dependencies.client_builder(options.cluster).connect()?.with_archive(dependencies.archive.clone());
         let node = |((address, _), client): (&(String, _), Client)| NodeClient { address: address.clone(), client };
         let nodes: Vec<NodeClient> =
-            dependencies.nodes.iter().zip(cluster_client.each(NODE_TIMEOUT)).map(node).collect();
+            dependencies.named_node_clients.iter().zip(cluster_client.each(NODE_TIMEOUT)).map(node).collect();
         let shared_state = Arc::new(ProverState::default());
         let jobs = batch_checker::start(&options, &dependencies, files.clone(), Arc::clone(&shared_state))
             .map_err(io("starting the prover's thread"))?;
@@ -222,10 +222,10 @@ impl Attester {
         let head_comparison_task =
             seams::tasks::spawn(heads::compare_heads_periodically(nodes, Arc::clone(&shared_state)));
         Ok(Self {
-            follow_task: seams::tasks::spawn(follow_task),
+            ledger_follower_task: seams::tasks::spawn(follow_task),
             head_comparison_task,
             shared_state,
-            files,
+            directory: files,
             stop_sender: stop,
         })
     }
@@ -236,7 +236,7 @@ impl Attester {
     /// # Errors
     /// The directory cannot be read, or too many checkpoints are being exported (`ResourceBusy`).
     pub fn newest_checkpoint(&self) -> std::io::Result<Option<std::fs::File>> {
-        self.files.newest_checkpoint(u64::MAX)
+        self.directory.newest_checkpoint(u64::MAX)
     }
 
     /// Opens the newest checkpoint from which `batch` can be replayed.
@@ -244,7 +244,7 @@ impl Attester {
     /// # Errors
     /// Fails for the same reasons as [`Self::newest_checkpoint`].
     pub fn checkpoint_before(&self, batch: u64) -> std::io::Result<Option<std::fs::File>> {
-        self.files.newest_checkpoint(batch)
+        self.directory.newest_checkpoint(batch)
     }
 
     /// Returns the prover's counters, and its lag behind the ledger.
@@ -258,7 +258,7 @@ impl Attester {
     pub async fn stop(mut self) {
         self.stop_sender.send_replace(true);
         // The checker thread saves its checkpoint before it exits.
-        if let Err(fault) = (&mut self.follow_task).await {
+        if let Err(fault) = (&mut self.ledger_follower_task).await {
             tracing::warn!(%fault, "the prover did not stop cleanly; the next start resumes from its last checkpoint");
         }
     }
@@ -266,7 +266,7 @@ impl Attester {
 
 impl Drop for Attester {
     fn drop(&mut self) {
-        self.follow_task.abort();
+        self.ledger_follower_task.abort();
         self.head_comparison_task.abort();
     }
 }

@@ -27,7 +27,7 @@ pub struct PatternCache {
 
 #[derive(Debug, Default)]
 struct CacheGeneration {
-    digests: HashMap<Pattern, Hash, RandomState>,
+    digests_by_pattern: HashMap<Pattern, Hash, RandomState>,
     /// The bytes charged for this hash table. The value does not decrease when an entry is removed, because the table
     /// does not shrink.
     bytes: usize,
@@ -46,7 +46,7 @@ impl PatternCache {
 
     /// The number of patterns.
     pub fn len(&self) -> usize {
-        self.young_generation.digests.len() + self.old_generation.digests.len()
+        self.young_generation.digests_by_pattern.len() + self.old_generation.digests_by_pattern.len()
     }
 
     /// Whether the cache is empty.
@@ -61,10 +61,10 @@ impl PatternCache {
 
     /// The digest of a pattern, if it is cached.
     pub(crate) fn find(&mut self, pattern: &Pattern) -> Option<Hash> {
-        if let Some(digest) = self.young_generation.digests.get(pattern) {
+        if let Some(digest) = self.young_generation.digests_by_pattern.get(pattern) {
             return Some(*digest);
         }
-        let digest = self.old_generation.digests.remove(pattern)?;
+        let digest = self.old_generation.digests_by_pattern.remove(pattern)?;
         self.insert(pattern, digest);
         Some(digest)
     }
@@ -85,7 +85,7 @@ impl PatternCache {
             self.old_generation = std::mem::take(&mut self.young_generation);
         }
         self.young_generation.bytes += entry_bytes(pattern);
-        self.young_generation.digests.insert(pattern.clone(), digest);
+        self.young_generation.digests_by_pattern.insert(pattern.clone(), digest);
     }
 }
 

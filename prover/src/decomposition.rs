@@ -34,7 +34,7 @@ pub struct UsedPattern {
     /// The first obligation that has this pattern.
     pub first_instance: Arc<ProofObligation>,
     /// For each proof obligation that uses this pattern, the index of the obligation's first transaction in the batch.
-    pub uses: Vec<usize>,
+    pub first_transaction_index_per_use: Vec<usize>,
 }
 
 impl Decomposition {
@@ -56,13 +56,13 @@ impl Decomposition {
         audit_every: u64,
     ) -> Result<(), Finding> {
         let index = BatchIndex::from_chunks(chunks)?;
-        self.component_count = index.components().into_iter().max().map_or(0, |last| last + 1);
+        self.component_count = index.connected_component_indexes().into_iter().max().map_or(0, |last| last + 1);
         let sequences = index.transactions.iter().map(|transaction| transaction.entry.sequence.get());
         let is_audited: Vec<bool> = sequences.map(|it| it.saturating_add(1).is_multiple_of(audit_every)).collect();
         let mut audited_instances = HashSet::new();
         let mut positions: HashMap<Pattern, usize, RandomState> = HashMap::default();
         for_each_obligation(&index, chunks, replay_accepts, &mut |instance| {
-            if is_audited.get(instance.first_transaction) == Some(&true)
+            if is_audited.get(instance.first_transaction_index) == Some(&true)
                 && audited_instances.insert((instance.pattern.clone(), instance.concrete_values.clone()))
             {
                 self.audited_obligations.push(instance.clone());
@@ -75,11 +75,11 @@ impl Decomposition {
                     self.patterns.push(UsedPattern {
                         pattern: pattern.clone(),
                         first_instance: first,
-                        uses: Vec::new(),
+                        first_transaction_index_per_use: Vec::new(),
                     });
                     self.patterns.len() - 1
                 });
-                self.patterns[position].uses.push(instance.first_transaction);
+                self.patterns[position].first_transaction_index_per_use.push(instance.first_transaction_index);
             });
         })
     }

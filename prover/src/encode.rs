@@ -13,10 +13,10 @@ use checker::Invariant::{
 use z3::ast::{Bool, Int};
 
 use crate::abstraction::ProofObligation;
-use crate::formula::{Formula, ViolationLabel, all, any, bool_literal, implies, number, sum};
+use crate::formula::{Formula, ViolationLabel, all, any, bool_literal, implies, int_literal, sum};
 use crate::pattern::{
     AccessRole, AmountKind, BalancePattern, ClaimedExecution, ExpiryViolation, GroupCompleteness, GroupPattern,
-    MemberOutcome, OrderPattern, Pattern, RelativeIndex, TransactionPattern,
+    MemberOutcome, Pattern, RealTimeOrderPattern, RelativeIndex, TransactionPattern,
 };
 use crate::rules::{self, ExecutionResult, GroupExecution, ObjectUse, RuleCheck};
 
@@ -43,7 +43,7 @@ pub(crate) struct SymbolNames {
     /// The prefix of every symbol that is private to this obligation.
     pub(crate) prefix: String,
     /// The symbol name of each transaction in the proof obligation, indexed by [`ViolationLabel::element_index`].
-    pub(crate) transactions: Vec<String>,
+    pub(crate) transaction_symbols: Vec<String>,
 }
 
 struct Encoder<'a> {
@@ -58,7 +58,7 @@ impl Encoder<'_> {
         match pattern {
             Pattern::History(pattern) => self.encode_history(pattern),
             Pattern::Transaction(pattern) => self.encode_transaction(pattern),
-            Pattern::Order(pattern) => self.encode_order(pattern),
+            Pattern::RealTimeOrder(pattern) => self.encode_real_time_order(pattern),
             Pattern::Balance(pattern) => self.encode_balance(pattern),
             Pattern::Group(pattern) => self.encode_group(pattern),
             Pattern::PolicyOrder(pattern) => self.encode_policy_order(pattern),
@@ -73,20 +73,20 @@ impl Encoder<'_> {
     }
 
     fn transaction_name(&self, element_index: usize) -> String {
-        self.names.transactions.get(element_index).cloned().unwrap_or_else(|| format!("tx{element_index}"))
+        self.names.transaction_symbols.get(element_index).cloned().unwrap_or_else(|| format!("tx{element_index}"))
     }
 
     /// Declares a named fact, and assumes its value.
-    fn assume(&mut self, name: &str, value: bool) -> Bool {
+    fn assume_bool(&mut self, name: &str, value: bool) -> Bool {
         self.formula.define_bool(&self.local_name(name), value)
     }
 
-    fn define(&mut self, name: &str, value: &Int) -> Int {
+    fn define_int(&mut self, name: &str, value: &Int) -> Int {
         self.formula.define_int(&self.local_name(name), value)
     }
 
     /// Returns the obligation's next concrete number or, when encoding a pattern, a new symbolic integer.
-    fn next_number(&mut self, name: &str) -> Int {
+    fn next_literal_or_variable(&mut self, name: &str) -> Int {
         match self.concrete_values.as_mut().and_then(Iterator::next) {
             Some(value) => Int::from_i128(*value),
             None => self.formula.declare_int(&self.local_name(name)),
@@ -126,66 +126,84 @@ impl Encoder<'_> {
         let code = self.formula.define_int(&format!("{name}_result"), &result_code(claim));
         // For an exported SMT-LIB file, compute the failing validation stage from the result's symbol instead of a
         // literal, so that the formula stays correct if a user edits the result.
-        let stage =
-            rules::stage_of(&if self.names.transactions.is_empty() { result_code(claim) } else { code.clone() });
+        let stage = rules::validation_stage_of(&if self.names.transaction_symbols.is_empty() {
+            result_code(claim)
+        } else {
+            code.clone()
+        });
         let stage = self.formula.define_int(&format!("{name}_stage"), &stage);
-        ExecutionResult { code, stage, index_in_stage: number(0), state }
+        ExecutionResult {
+            result_code: code,
+            validation_stage: stage,
+            index_in_stage: int_literal(0),
+            object_state_at_failure: state,
+        }
     }
 
     fn encode_transaction(&mut self, pattern: &TransactionPattern) {
-        let is_admissible = self.assume("admissible", pattern.is_admissible);
+        let is_admissible = self.assume_bool("admissible", pattern.is_admissible);
         self.require(Admission, &is_admissible, "it fails stateless validation");
-        let details_match = self.assume("details_match", pattern.outcome_details_match);
+        let details_match = self.assume_bool("details_match", pattern.outcome_matches_transaction);
         self.require(Outcome, &details_match, "the details of its outcome do not match it");
-        let claimed_result = self.encode_claimed_result(0, pattern.claimed_result, number(0));
+        let claimed_result = self.encode_claimed_result(0, pattern.claimed_result, int_literal(0));
         let facts = [
-            (rules::EXPIRED, self.assume("expired", pattern.is_expired)),
-            (rules::HEAD_UNKNOWN, self.assume("head_unknown", pattern.is_head_unknown)),
+            (rules::TRANSACTION_EXPIRED_CODE, self.assume_bool("expired", pattern.is_expired)),
+            (rules::HEAD_UNKNOWN_CODE, self.assume_bool("head_unknown", pattern.is_head_unknown)),
         ];
         // Assume that a claimed rejection for insufficient or fragmented funds is true, and check only its precedence
         // over other rejections. The evidence does not list the outputs needed to verify it.
-        let funds = [rules::INSUFFICIENT_FUNDS, rules::TOO_FRAGMENTED].into_iter();
+        let funds = [rules::INSUFFICIENT_FUNDS_CODE, rules::TOO_FRAGMENTED_CODE].into_iter();
         let funds = funds
             .filter(|code| pattern.claimed_result == ClaimedExecution::Fails(*code))
             .map(|code| (code, bool_literal(true)));
-        let mut checks: Vec<_> =
-            facts.into_iter().chain(funds).map(|(code, fails)| RuleCheck::stateless(code, number(0), &fails)).collect();
+        let mut checks: Vec<_> = facts
+            .into_iter()
+            .chain(funds)
+            .map(|(code, fails)| RuleCheck::stateless(code, int_literal(0), &fails))
+            .collect();
         checks.extend(pattern.expiry_violations.iter().map(|(rank, expiry)| {
-            let code =
-                if *expiry == ExpiryViolation::TooEarly { rules::NOT_YET_EXPIRED } else { rules::ALLOCATION_EXPIRED };
+            let code = if *expiry == ExpiryViolation::TooEarly {
+                rules::NOT_YET_EXPIRED_CODE
+            } else {
+                rules::ALLOCATION_EXPIRED_CODE
+            };
             RuleCheck::stateless(code, relative_index(*rank), &bool_literal(true))
         }));
         let agrees = all(checks.iter().map(|check| claimed_result.agrees_with(check)));
         self.require(Outcome, &agrees, "its outcome contradicts a deadline or its signed head");
         // Add the check of the output, terms or note that caused the rejection. A separate history obligation proves
         // that this check fails.
-        checks.extend(pattern.cited_role.map(|role| ObjectUse::from_role(role).check(number(0), &number(0))));
+        checks.extend(
+            pattern
+                .failed_access_role
+                .map(|role| ObjectUse::from_role(role).build_unspent_check(int_literal(0), &int_literal(0))),
+        );
         let is_justified =
-            claimed_result.is_justified(any(checks.iter().map(|check| claimed_result.fails_at_check(check))));
+            claimed_result.has_valid_cause(any(checks.iter().map(|check| claimed_result.fails_at_check(check))));
         self.require(Outcome, &is_justified, "it is rejected by a check that it does not fail");
     }
 
-    fn encode_order(&mut self, pattern: &OrderPattern) {
+    fn encode_real_time_order(&mut self, pattern: &RealTimeOrderPattern) {
         let [position, next, stamp, responded, head_size] =
-            ["position", "next", "stamp", "responded", "head_size"].map(|name| self.next_number(name));
+            ["position", "next", "stamp", "responded", "head_size"].map(|name| self.next_literal_or_variable(name));
         let other_position = self.formula.declare_int(&self.local_name("other_position"));
         let mut compare = |value: &Int, is_above| self.assume_relation(value.gt(&position), is_above);
-        compare(&next, pattern.is_position_taken);
-        compare(&stamp, pattern.stamp_exceeds_position);
-        let has_response = pattern.response_exceeds_position.map(|is_above| compare(&responded, is_above)).is_some();
-        if let Some((is_above, claim)) = pattern.head_exceeds_position {
+        compare(&next, pattern.is_log_position_taken);
+        compare(&stamp, pattern.is_sequenced_before_arrival);
+        let has_response = pattern.is_applied_before_response.map(|is_above| compare(&responded, is_above)).is_some();
+        if let Some((is_above, claim)) = pattern.signed_head_exceeds_log_position {
             compare(&head_size, is_above);
-            let is_accepted = self.encode_claimed_result(0, claim, number(0)).accepts_head();
+            let is_accepted = self.encode_claimed_result(0, claim, int_literal(0)).passes_signed_head_check();
             let follows =
-                implies(&is_accepted, rules::follows_completed_transactions(&position, &head_size, &other_position));
+                implies(&is_accepted, rules::respects_real_time_order(&position, &head_size, &other_position));
             self.require(RealTime, &follows, "it does not follow every transaction that its signed head contains");
         }
-        let follows = rules::follows_completed_transactions(&position, &stamp, &other_position);
+        let follows = rules::respects_real_time_order(&position, &stamp, &other_position);
         self.require(RealTime, &follows, "it does not follow every transaction that was applied when it arrived");
         if has_response {
             self.require(
                 RealTime,
-                &rules::responds_after_applying(&position, &responded),
+                &rules::is_transaction_applied_before_response(&position, &responded),
                 "its response precedes its execution",
             );
         }
@@ -196,21 +214,24 @@ impl Encoder<'_> {
         let [mut inputs, mut changes, mut outputs, mut before, mut after] = [const { Vec::new() }; 5];
         // Assume that inputs are unspent and outputs do not exist yet. The history obligations prove this for every
         // successful transaction.
-        let [spending, creating] = [(AccessRole::Input, 1), (AccessRole::Created, 0)].map(|(role, state)| {
-            (number(state), ObjectUse::from_role(role).apply(&number(state), &bool_literal(true), &number(2)))
+        let [spending, creating] = [(AccessRole::Input, 1), (AccessRole::CreatedOutput, 0)].map(|(role, state)| {
+            (
+                int_literal(state),
+                ObjectUse::from_role(role).apply(&int_literal(state), &bool_literal(true), &int_literal(2)),
+            )
         });
         for (index, term) in pattern.terms.iter().enumerate() {
-            let amount = self.next_number(&format!("amount_{index}"));
+            let amount = self.next_literal_or_variable(&format!("amount_{index}"));
             self.assume_relation(amount.lt(0), term.is_negative);
             let (side, states) = match term.kind {
                 AmountKind::Input => (&mut inputs, Some(&spending)),
-                AmountKind::Supply { issuer_signs } => {
+                AmountKind::SupplyChange { is_signed_by_issuer: issuer_signs } => {
                     let is_allowed = rules::may_change_supply(&amount, bool_literal(issuer_signs));
                     self.require(Admission, &is_allowed, "it changes a supply without the issuer");
                     (&mut changes, None)
                 }
                 AmountKind::Output { has_grant: granted } => {
-                    let is_allowed = rules::may_create(&amount, bool_literal(granted));
+                    let is_allowed = rules::may_create_output(&amount, bool_literal(granted));
                     self.require(Constraint, &is_allowed, "it creates a negative position without a grant");
                     (&mut outputs, Some(&creating))
                 }
@@ -231,17 +252,18 @@ impl Encoder<'_> {
     }
 
     fn encode_group(&mut self, pattern: &GroupPattern) {
-        let complete = self.assume("complete", pattern.completeness == GroupCompleteness::Complete);
+        let complete = self.assume_bool("complete", pattern.completeness == GroupCompleteness::Complete);
         let (mut run, mut failures) = (GroupExecution { is_running: complete.clone() }, Vec::new());
         for (index, member) in pattern.members.iter().enumerate() {
-            let code = self.define(&format!("{}_result", self.transaction_name(index)), &result_code(member.result));
+            let code =
+                self.define_int(&format!("{}_result", self.transaction_name(index)), &result_code(member.result));
             self.require_for_element(
                 index,
                 Group,
                 &run.permits_result(&code),
                 "it is executed although its group has failed, or the reverse",
             );
-            failures.push(run.fails_at(&code));
+            failures.push(run.fails_at_member(&code));
             run = run.after_member(&code);
         }
         for (index, member) in pattern.members.iter().enumerate() {
@@ -271,9 +293,9 @@ impl Encoder<'_> {
 }
 
 fn result_code(claim: ClaimedExecution) -> Int {
-    number(match claim {
-        ClaimedExecution::Passes => rules::SUCCESS,
-        ClaimedExecution::Skipped => rules::SKIPPED,
+    int_literal(match claim {
+        ClaimedExecution::Passes => rules::SUCCESS_CODE,
+        ClaimedExecution::Skipped => rules::SKIPPED_CODE,
         ClaimedExecution::Fails(code) => code,
     })
 }
@@ -281,7 +303,7 @@ fn result_code(claim: ClaimedExecution) -> Int {
 /// Encodes whether an access comes before (-1), at (0) or after (1) the access that caused the rejection. The rules
 /// need only this comparison, not the actual index.
 fn relative_index(rank: RelativeIndex) -> Int {
-    number(match rank {
+    int_literal(match rank {
         RelativeIndex::Less => -1,
         RelativeIndex::Equal => 0,
         RelativeIndex::Greater => 1,

@@ -57,10 +57,10 @@ pub fn batch_file(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<
     }
     for (number, instance) in instances.iter().enumerate() {
         let transactions = instance
-            .element_transactions(&index)
+            .transaction_index_per_element(&index)
             .into_iter()
             .map(|it| it.map(|it| transaction_symbol(&index, it)).unwrap_or_default());
-        let names = SymbolNames { prefix: format!("o{number}_"), transactions: transactions.collect() };
+        let names = SymbolNames { prefix: format!("o{number}_"), transaction_symbols: transactions.collect() };
         script.lines.push(String::new());
         script.add_comment(&describe_obligation(&index, instance));
         script.add_formula(&names.prefix, &encode_with_names(instance, &names), &[]);
@@ -78,12 +78,15 @@ pub fn pattern_files(chunks: &[&Chunk]) -> Result<Vec<SmtFile>, Finding> {
     let (index, Decomposition { patterns, evidence_error: defect, .. }) =
         (BatchIndex::from_chunks(chunks)?, Decomposition::from_chunks(chunks, false, 0));
     let files = patterns.iter().map(|used| {
-        let mut script = SmtScript::new("QF_LIA", &format!("A pattern. Uses in this batch: {}.", used.uses.len()));
+        let mut script = SmtScript::new(
+            "QF_LIA",
+            &format!("A pattern. Uses in this batch: {}.", used.first_transaction_index_per_use.len()),
+        );
         script.add_comment(&format!(
             "The first use is all or part of this obligation:\n{}",
             describe_obligation(&index, &used.first_instance)
         ));
-        for transaction in used.first_instance.element_transactions(&index).into_iter().flatten() {
+        for transaction in used.first_instance.transaction_index_per_element(&index).into_iter().flatten() {
             script.add_comment(&describe_transaction(&index, transaction));
         }
         script.add_formula("", &encode(&used.pattern), &[]);
@@ -111,14 +114,18 @@ fn describe_transaction(index: &BatchIndex<'_>, transaction: usize) -> String {
 }
 
 fn describe_obligation(index: &BatchIndex<'_>, instance: &ProofObligation) -> String {
-    let names: Vec<String> =
-        instance.element_transactions(index).into_iter().flatten().map(|it| transaction_symbol(index, it)).collect();
+    let names: Vec<String> = instance
+        .transaction_index_per_element(index)
+        .into_iter()
+        .flatten()
+        .map(|it| transaction_symbol(index, it))
+        .collect();
     let names = names.join(", ");
     match (&instance.subject, &instance.pattern) {
-        (ObligationSubject::Object(object), _) => describe_history(index, *object),
+        (ObligationSubject::ObjectHistory(object), _) => describe_history(index, *object),
         (ObligationSubject::Policy { party, .. }, _) => format!("The signing policy of {party}, for {names}"),
-        (ObligationSubject::Group, _) => format!("The atomic group of {names}"),
-        (ObligationSubject::Transaction, Pattern::Order(_)) => format!("The real-time order of {names}"),
+        (ObligationSubject::AtomicGroup, _) => format!("The atomic group of {names}"),
+        (ObligationSubject::Transaction, Pattern::RealTimeOrder(_)) => format!("The real-time order of {names}"),
         (ObligationSubject::Transaction, Pattern::Balance(_)) => format!("The amounts of one asset in {names}"),
         (ObligationSubject::Transaction, _) => format!("The stateless checks of {names}"),
     }
@@ -132,10 +139,10 @@ fn describe_history(index: &BatchIndex<'_>, object: usize) -> String {
     let lines = index.accessing_transactions(object).map(|(transaction, role)| {
         let action = match role {
             AccessRole::Input => "spends it",
-            AccessRole::Reference => "reads it",
-            AccessRole::Created => "creates it",
-            AccessRole::Proposed => "proposes the terms",
-            AccessRole::Settled => "settles the terms",
+            AccessRole::ReferenceInput => "reads it",
+            AccessRole::CreatedOutput => "creates it",
+            AccessRole::ProposedTerms => "proposes the terms",
+            AccessRole::SettledTerms => "settles the terms",
             AccessRole::Note => "uses the note",
         };
         format!(

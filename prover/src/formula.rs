@@ -29,7 +29,7 @@ pub struct Formula {
 
 impl Formula {
     /// Returns the disjunction of all violations, which the solver tries to satisfy.
-    pub fn goal(&self) -> Bool {
+    pub fn any_violation(&self) -> Bool {
         any(self.violations.iter().map(|(_, violation)| violation.clone()))
     }
 
@@ -68,7 +68,7 @@ pub(crate) fn bool_literal(value: bool) -> Bool {
     Bool::from_bool(value)
 }
 
-pub(crate) fn number(value: impl Into<i64>) -> Int {
+pub(crate) fn int_literal(value: impl Into<i64>) -> Int {
     Int::from_i64(value.into())
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn if_then_else(condition: &Bool, if_true: &Int, if_false: &Int) -> I
 
 pub(crate) fn sum(amounts: &[Int]) -> Int {
     match amounts {
-        [] => number(0),
+        [] => int_literal(0),
         [only] => only.clone(),
         several => Int::add(several),
     }

@@ -24,9 +24,9 @@ pub struct GraphNode {
     /// first.
     pub conflict_winner: Option<TransactionId>,
     /// The length of the longest chain of transactions that must precede this transaction.
-    pub level: usize,
+    pub dependency_depth: usize,
     /// The index of the transaction's connected component.
-    pub component: usize,
+    pub component_index: usize,
 }
 
 /// The dependencies between transactions.
@@ -39,9 +39,9 @@ pub struct Graph {
     /// The longest chain of dependent transactions, in order.
     pub critical_path: Vec<usize>,
     /// The largest number of transactions at the same dependency depth, which could run in parallel.
-    pub width: usize,
+    pub parallelism_max: usize,
     /// The number of dependency levels, which is the depth of the graph.
-    pub level_count: usize,
+    pub dependency_level_count: usize,
     /// Number of connected components.
     pub component_count: usize,
 }
@@ -53,7 +53,7 @@ impl Graph {
     /// The evidence does not list every output that its transactions access.
     pub fn from_chunk(chunk: &Chunk) -> Result<Self, checker::Finding> {
         let index = BatchIndex::from_chunks(&[chunk])?;
-        let components = index.components();
+        let components = index.connected_component_indexes();
         let effects: Vec<Effects> =
             chunk.entries.iter().map(|entry| with_policy_accesses(transaction_effects(chunk, entry), entry)).collect();
         let effects_by_transaction: Vec<(TransactionId, &Effects)> =
@@ -64,19 +64,19 @@ impl Graph {
         for (level, indexes) in levels.iter().enumerate() {
             for node_index in indexes {
                 if let Some(node) = nodes.get_mut(*node_index) {
-                    node.level = level;
+                    node.dependency_depth = level;
                 }
             }
         }
         for (node, transaction) in nodes.iter_mut().zip(&index.transactions) {
-            node.component = components[transaction.submission_index];
+            node.component_index = components[transaction.submission_index];
         }
         Ok(Self {
             nodes,
             conflicts: dependencies.conflicts().to_vec(),
             critical_path: dependencies.critical_path(),
-            width: dependencies.width(),
-            level_count: levels.len(),
+            parallelism_max: dependencies.width(),
+            dependency_level_count: levels.len(),
             component_count: components.iter().max().map_or(0, |last| last + 1),
         })
     }
@@ -97,8 +97,8 @@ fn graph_node(entry: &Entry) -> GraphNode {
         sequence: entry.sequence,
         rejection_name,
         conflict_winner: lost_to,
-        level: 0,
-        component: 0,
+        dependency_depth: 0,
+        component_index: 0,
     }
 }
 

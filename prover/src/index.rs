@@ -15,15 +15,15 @@ use crate::pattern::AccessRole;
 pub(crate) struct BatchIndex<'a> {
     pub(crate) transactions: Vec<IndexedTransaction<'a>>,
     /// The range of transaction indexes for each submission, which is a single transaction or an atomic group.
-    pub(crate) submissions: Vec<Range<usize>>,
+    pub(crate) submission_ranges: Vec<Range<usize>>,
     /// The outputs, terms and notes that the batch refers to, sorted by first mention.
     pub(crate) objects: Vec<IndexedObject<'a>>,
     /// Every occurrence of an output, terms or note in the evidence, in log order.
-    mentions: Vec<ObjectMention<'a>>,
+    object_occurrences: Vec<ObjectOccurrence<'a>>,
     /// Maps output ids to object indexes. Empty if no lookup by id is needed, because the batch has one chunk and no
     /// command.
     objects_by_output_id: HashMap<&'a OutputId, usize, RandomState>,
-    objects_by_key: HashMap<TermsId, usize, RandomState>,
+    objects_by_terms_or_note_id: HashMap<TermsId, usize, RandomState>,
 }
 
 #[derive(Debug)]
@@ -31,14 +31,14 @@ pub(crate) struct IndexedTransaction<'a> {
     pub(crate) chunk: &'a Chunk,
     pub(crate) entry: &'a Entry,
     pub(crate) submission_index: usize,
-    mention_range: Range<usize>,
+    occurrence_range: Range<usize>,
 }
 
 #[derive(Debug)]
 pub(crate) struct IndexedObject<'a> {
     pub(crate) name: ObjectName<'a>,
-    /// The indexes in `BatchIndex::mentions` of the object's first and last occurrence in the evidence.
-    first_and_last_mention: Option<(usize, usize)>,
+    /// The indexes in `BatchIndex::object_occurrences` of the object's first and last occurrence in the evidence.
+    first_and_last_occurrence: Option<(usize, usize)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -50,20 +50,20 @@ pub(crate) enum ObjectName<'a> {
 }
 
 #[derive(Debug)]
-struct ObjectMention<'a> {
-    object: usize,
-    kind: MentionKind<'a>,
+struct ObjectOccurrence<'a> {
+    object_index: usize,
+    kind: OccurrenceKind<'a>,
     /// The index of the same object's next occurrence in the evidence, or 0 if there is none.
-    next_mention_index: usize,
+    next_occurrence_index: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum MentionKind<'a> {
+pub(crate) enum OccurrenceKind<'a> {
     /// A transaction accesses the object. `index` is the position among that transaction's
     /// [accesses](BatchIndex::accesses).
     Access { transaction: usize, index: usize, role: AccessRole },
     /// The output's state as recorded in the evidence at the start or end of a chunk.
-    BoundaryState(&'a Fate),
+    ChunkBoundaryState(&'a Fate),
 }
 
 impl<'a> BatchIndex<'a> {
@@ -83,7 +83,7 @@ impl<'a> BatchIndex<'a> {
         let mut index = Self::default();
         index.transactions.reserve(count);
         index.objects.reserve(listed + count);
-        index.mentions.reserve(3 * listed);
+        index.object_occurrences.reserve(3 * listed);
         index.objects_by_output_id.reserve(if needs_ids { listed } else { 0 });
         for chunk in chunks {
             let touched_outputs = TouchedOutputIndex::new(&chunk.touched)
@@ -97,12 +97,13 @@ impl<'a> BatchIndex<'a> {
             for unit in chunk.units() {
                 let first = index.transactions.len();
                 for entry in &chunk.entries[unit] {
-                    let (unit, mentions) = (index.submissions.len(), index.mentions.len()..index.mentions.len());
+                    let (unit, mentions) =
+                        (index.submission_ranges.len(), index.object_occurrences.len()..index.object_occurrences.len());
                     index.transactions.push(IndexedTransaction {
                         chunk,
                         entry,
                         submission_index: unit,
-                        mention_range: mentions,
+                        occurrence_range: mentions,
                     });
                     index.add_outputs(entry, &find).ok_or_else(|| {
                         Counterexample::new(Invariant::Completeness, "an output is named and not listed")
@@ -110,10 +111,10 @@ impl<'a> BatchIndex<'a> {
                     })?;
                     index.add_terms_and_notes(entry, terms_settle_once);
                 }
-                index.submissions.push(first..index.transactions.len());
+                index.submission_ranges.push(first..index.transactions.len());
             }
             for (object, output) in objects.iter().zip(&chunk.touched) {
-                index.add_mention(*object, MentionKind::BoundaryState(&output.after));
+                index.add_occurrence(*object, OccurrenceKind::ChunkBoundaryState(&output.after));
             }
         }
         Ok(index)
@@ -125,9 +126,9 @@ impl<'a> BatchIndex<'a> {
         let new = self.objects.len();
         let object = if needs_ids { *self.objects_by_output_id.entry(&output.id).or_insert(new) } else { new };
         if object == new {
-            self.objects.push(IndexedObject { name: ObjectName::Output(output), first_and_last_mention: None });
+            self.objects.push(IndexedObject { name: ObjectName::Output(output), first_and_last_occurrence: None });
         } else if self.output(object).is_some_and(|it| (it.origin, it.contract) == (output.origin, output.contract)) {
-            self.add_mention(object, MentionKind::BoundaryState(&output.before));
+            self.add_occurrence(object, OccurrenceKind::ChunkBoundaryState(&output.before));
         } else {
             return Err(duplicate_output_finding(output));
         }
@@ -142,7 +143,7 @@ impl<'a> BatchIndex<'a> {
                     self.add_access(find(&input.origin, &input.contract)?, AccessRole::Input);
                 }
                 for reference in references {
-                    self.add_access(find(&reference.origin, &reference.contract)?, AccessRole::Reference);
+                    self.add_access(find(&reference.origin, &reference.contract)?, AccessRole::ReferenceInput);
                 }
                 outputs
             }
@@ -161,20 +162,22 @@ impl<'a> BatchIndex<'a> {
             (Intent::Command(_), RecordedOutcome::Rejected(_)) => return Some(()),
         };
         for (origin, contract) in commands::outputs_with_origins(entry.id(), created_outputs) {
-            self.add_access(find(&origin, contract)?, AccessRole::Created);
+            self.add_access(find(&origin, contract)?, AccessRole::CreatedOutput);
         }
         Some(())
     }
 
     fn add_terms_and_notes(&mut self, entry: &Entry, terms_settle_once: bool) {
         let body = &entry.received.transaction().body;
-        let terms = rules::proposed_or_settled_terms(&body.intent).into_iter().filter(|_| terms_settle_once);
-        let terms = terms.map(|(key, settles)| (key, if settles { AccessRole::Settled } else { AccessRole::Proposed }));
+        let terms = rules::settle_flags_by_terms(&body.intent).into_iter().filter(|_| terms_settle_once);
+        let terms = terms
+            .map(|(key, settles)| (key, if settles { AccessRole::SettledTerms } else { AccessRole::ProposedTerms }));
         for (key, role) in
-            terms.chain(notes::indexes_by_id(body).into_keys().map(|id| (id.index_key(), AccessRole::Note)))
+            terms.chain(notes::note_indexes_by_id(body).into_keys().map(|id| (id.index_key(), AccessRole::Note)))
         {
-            let object = *self.objects_by_key.entry(key).or_insert_with(|| {
-                self.objects.push(IndexedObject { name: ObjectName::TermsOrNote(key), first_and_last_mention: None });
+            let object = *self.objects_by_terms_or_note_id.entry(key).or_insert_with(|| {
+                self.objects
+                    .push(IndexedObject { name: ObjectName::TermsOrNote(key), first_and_last_occurrence: None });
                 self.objects.len() - 1
             });
             self.add_access(object, role);
@@ -184,16 +187,16 @@ impl<'a> BatchIndex<'a> {
     /// Records that the most recently added transaction accesses `object` in the given role.
     fn add_access(&mut self, object: usize, role: AccessRole) {
         let transaction = self.transactions.len() - 1;
-        let index = self.transactions[transaction].mention_range.len();
-        self.transactions[transaction].mention_range.end += 1;
-        self.add_mention(object, MentionKind::Access { transaction, index, role });
+        let index = self.transactions[transaction].occurrence_range.len();
+        self.transactions[transaction].occurrence_range.end += 1;
+        self.add_occurrence(object, OccurrenceKind::Access { transaction, index, role });
     }
 
-    fn add_mention(&mut self, object: usize, kind: MentionKind<'a>) {
-        let new = self.mentions.len();
-        self.mentions.push(ObjectMention { object, kind, next_mention_index: 0 });
-        match &mut self.objects[object].first_and_last_mention {
-            Some((_, last)) => self.mentions[std::mem::replace(last, new)].next_mention_index = new,
+    fn add_occurrence(&mut self, object: usize, kind: OccurrenceKind<'a>) {
+        let new = self.object_occurrences.len();
+        self.object_occurrences.push(ObjectOccurrence { object_index: object, kind, next_occurrence_index: 0 });
+        match &mut self.objects[object].first_and_last_occurrence {
+            Some((_, last)) => self.object_occurrences[std::mem::replace(last, new)].next_occurrence_index = new,
             none => *none = Some((new, new)),
         }
     }
@@ -208,10 +211,10 @@ impl<'a> BatchIndex<'a> {
     /// Returns the objects that a transaction accesses: its inputs, references and outputs, then its terms and notes
     /// sorted by id.
     pub(crate) fn accesses(&self, transaction: usize) -> impl Iterator<Item = (usize, AccessRole)> {
-        self.mentions[self.transactions[transaction].mention_range.clone()].iter().filter_map(|mention| {
+        self.object_occurrences[self.transactions[transaction].occurrence_range.clone()].iter().filter_map(|mention| {
             match mention.kind {
-                MentionKind::Access { role, .. } => Some((mention.object, role)),
-                MentionKind::BoundaryState(_) => None,
+                OccurrenceKind::Access { role, .. } => Some((mention.object_index, role)),
+                OccurrenceKind::ChunkBoundaryState(_) => None,
             }
         })
     }
@@ -224,10 +227,10 @@ impl<'a> BatchIndex<'a> {
     }
 
     /// Returns the accesses and recorded states of an output, terms or note, in log order.
-    pub(crate) fn history(&self, object: usize) -> impl Iterator<Item = MentionKind<'a>> {
-        let first = self.objects[object].first_and_last_mention.map(|(first, _)| &self.mentions[first]);
+    pub(crate) fn history(&self, object: usize) -> impl Iterator<Item = OccurrenceKind<'a>> {
+        let first = self.objects[object].first_and_last_occurrence.map(|(first, _)| &self.object_occurrences[first]);
         std::iter::successors(first, |mention| {
-            (mention.next_mention_index > 0).then(|| &self.mentions[mention.next_mention_index])
+            (mention.next_occurrence_index > 0).then(|| &self.object_occurrences[mention.next_occurrence_index])
         })
         .map(|it| it.kind)
     }
@@ -235,16 +238,16 @@ impl<'a> BatchIndex<'a> {
     /// Returns the transactions that access an output, terms or note, in log order.
     pub(crate) fn accessing_transactions(&self, object: usize) -> impl Iterator<Item = (usize, AccessRole)> {
         self.history(object).filter_map(|mention| match mention {
-            MentionKind::Access { transaction, role, .. } => Some((transaction, role)),
-            MentionKind::BoundaryState(_) => None,
+            OccurrenceKind::Access { transaction, role, .. } => Some((transaction, role)),
+            OccurrenceKind::ChunkBoundaryState(_) => None,
         })
     }
 
     /// Returns the connected component of each submission (a transaction or atomic group), numbered in order of first
     /// appearance. Two submissions are connected if they share an output, terms, note or policy that the batch attempts
     /// to write.
-    pub(crate) fn components(&self) -> Vec<usize> {
-        let mut sets = DisjointSets::new(self.submissions.len());
+    pub(crate) fn connected_component_indexes(&self) -> Vec<usize> {
+        let mut sets = DisjointSets::new(self.submission_ranges.len());
         let unit = |(transaction, _): (usize, AccessRole)| self.transactions[transaction].submission_index;
         for object in 0..self.objects.len() {
             if let Some(writer) = self.accessing_transactions(object).find(|(_, role)| role.writes()).map(unit) {

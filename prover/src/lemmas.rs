@@ -34,14 +34,14 @@ pub fn lemmas() -> Vec<Lemma> {
         invariant::genesis_lemma(),
         invariant::single_spend_lemma(),
         invariant::grants_lemma(),
-        invariant::totals_lemma(),
+        invariant::unspent_total_lemma(),
         invariant::supply_lemma(),
         serial::commutation_lemma(),
         serial::rollback_lemma(),
-        serial::serial_start_lemma(),
-        serial::serial_step_lemma(),
-        serial::serial_end_lemma(),
-        serial::windows_lemma(),
+        serial::serial_execution_start_lemma(),
+        serial::serial_execution_step_lemma(),
+        serial::serial_execution_end_lemma(),
+        serial::history_splitting_lemma(),
         serial::real_time_lemma(),
     ]
 }
@@ -53,11 +53,11 @@ pub fn lemmas() -> Vec<Lemma> {
 pub fn prove_once() -> Result<usize, String> {
     // Prove the lemmas on a separate thread. Z3's context is thread-local, so this leaves the first prover of a process
     // in the same state as later provers.
-    static RESULT: LazyLock<Result<usize, String>> = LazyLock::new(|| {
+    static LEMMA_PROOF_RESULT: LazyLock<Result<usize, String>> = LazyLock::new(|| {
         let proof_thread = std::thread::spawn(|| prove(&lemmas(), SolverSettings::default()));
         proof_thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     });
-    RESULT.clone()
+    LEMMA_PROOF_RESULT.clone()
 }
 
 /// Proves `lemmas`, and returns how many were proved.

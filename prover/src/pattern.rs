@@ -1,8 +1,8 @@
 //! Patterns: proof obligations without ids, amounts and log positions.
 //!
-//! Each object of a batch yields a [`HistoryPattern`]. Each transaction yields a [`TransactionPattern`], an [`OrderPattern`], and a
-//! [`BalancePattern`] for each asset that it moves. An atomic group adds a [`GroupPattern`]. Signers and policy changes add the
-//! patterns in [`policies`].
+//! Each object of a batch yields a [`HistoryPattern`]. Each transaction yields a [`TransactionPattern`], an
+//! [`RealTimeOrderPattern`], and a [`BalancePattern`] for each asset that it moves. An atomic group adds a
+//! [`GroupPattern`]. Signers and policy changes add the patterns in [`policies`].
 
 pub mod history;
 pub mod policies;
@@ -27,7 +27,7 @@ pub enum Pattern {
     Transaction(TransactionPattern),
     /// Proves real-time order: a transaction is sequenced after every transaction that was applied before it arrived,
     /// or that its signed head includes.
-    Order(OrderPattern),
+    RealTimeOrder(RealTimeOrderPattern),
     /// Proves that a transaction changes an asset's unspent total only by its supply change.
     Balance(BalancePattern),
     /// Proves that the outcomes of an atomic group follow from the results of its members.
@@ -63,9 +63,11 @@ impl Pattern {
                 members.dedup();
                 visit(&Self::Group(GroupPattern { members, ..*full }));
             }
-            Self::Transaction(_) | Self::Order(_) | Self::PolicyOrder(_) | Self::Quorum(_) | Self::PolicyChange(_) => {
-                visit(self)
-            }
+            Self::Transaction(_)
+            | Self::RealTimeOrder(_)
+            | Self::PolicyOrder(_)
+            | Self::Quorum(_)
+            | Self::PolicyChange(_) => visit(self),
         }
     }
 
@@ -75,7 +77,11 @@ impl Pattern {
             Self::History(pattern) => pattern.events.iter().filter_map(|event| event.access()).count(),
             Self::Group(pattern) => pattern.members.len(),
             Self::PolicyOrder(pattern) => pattern.accesses.len(),
-            Self::Transaction(_) | Self::Order(_) | Self::Balance(_) | Self::Quorum(_) | Self::PolicyChange(_) => 1,
+            Self::Transaction(_)
+            | Self::RealTimeOrder(_)
+            | Self::Balance(_)
+            | Self::Quorum(_)
+            | Self::PolicyChange(_) => 1,
         }
     }
 
@@ -93,8 +99,8 @@ impl Pattern {
             Self::Balance(pattern) => size_of_val(pattern.terms.as_slice()),
             Self::Group(pattern) => size_of_val(pattern.members.as_slice()),
             Self::PolicyOrder(pattern) => size_of_val(pattern.accesses.as_slice()),
-            Self::Quorum(pattern) => size_of_val(pattern.key_counts.as_slice()),
-            Self::Order(_) | Self::PolicyChange(_) => 0,
+            Self::Quorum(pattern) => size_of_val(pattern.key_count_per_class.as_slice()),
+            Self::RealTimeOrder(_) | Self::PolicyChange(_) => 0,
         }
     }
 }
@@ -118,7 +124,7 @@ pub struct TransactionPattern {
     pub is_admissible: bool,
     /// Whether the ids and times in the outcome match the transaction and, for a command, the consumed outputs are a
     /// valid selection.
-    pub outcome_details_match: bool,
+    pub outcome_matches_transaction: bool,
     /// Whether log time has reached the transaction's `valid_until`.
     pub is_expired: bool,
     /// Whether the transaction was signed with a head that the ledger does not have.
@@ -129,7 +135,7 @@ pub struct TransactionPattern {
     /// The transaction's claimed result.
     pub claimed_result: ClaimedExecution,
     /// The role of the output, terms or note that caused the transaction's rejection, if any.
-    pub cited_role: Option<AccessRole>,
+    pub failed_access_role: Option<AccessRole>,
 }
 
 /// The result that the ledger claims for executing one transaction, before any rollback of its atomic group.
@@ -160,24 +166,24 @@ pub enum AccessRole {
     /// The transaction consumes the output.
     Input,
     /// The transaction requires the output to be unspent, without consuming it.
-    Reference,
+    ReferenceInput,
     /// The transaction creates the output.
-    Created,
+    CreatedOutput,
     /// The transaction proposes the terms, which must not have settled.
-    Proposed,
+    ProposedTerms,
     /// The transaction settles the terms.
-    Settled,
+    SettledTerms,
     /// The transaction commits the note.
     Note,
 }
 
 impl AccessRole {
     pub(crate) const ALL: [Self; 6] =
-        [Self::Input, Self::Reference, Self::Created, Self::Proposed, Self::Settled, Self::Note];
+        [Self::Input, Self::ReferenceInput, Self::CreatedOutput, Self::ProposedTerms, Self::SettledTerms, Self::Note];
 
     /// Returns whether a successful transaction modifies an object that it uses in this role.
     pub(crate) const fn writes(self) -> bool {
-        !matches!(self, Self::Reference | Self::Proposed)
+        !matches!(self, Self::ReferenceInput | Self::ProposedTerms)
     }
 }
 
@@ -193,18 +199,18 @@ pub enum ExpiryViolation {
 /// The pattern for proving real-time order. It records how a transaction's stamps and signed head compare with its log
 /// position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
-pub struct OrderPattern {
+pub struct RealTimeOrderPattern {
     /// Whether an earlier transaction already occupies this transaction's log position.
-    pub is_position_taken: bool,
+    pub is_log_position_taken: bool,
     /// Whether the invocation stamp (the number of transactions applied when this one arrived) is greater than the
     /// transaction's log position.
-    pub stamp_exceeds_position: bool,
+    pub is_sequenced_before_arrival: bool,
     /// Whether the number of transactions applied at the time of the response exceeds the transaction's log position,
     /// or `None` if that number is unknown.
-    pub response_exceeds_position: Option<bool>,
+    pub is_applied_before_response: Option<bool>,
     /// Whether the size of the head that the transaction signed exceeds the transaction's log position, or `None` if it
     /// signed no head. The accompanying result shows whether the ledger accepted that head.
-    pub head_exceeds_position: Option<(bool, ClaimedExecution)>,
+    pub signed_head_exceeds_log_position: Option<(bool, ClaimedExecution)>,
 }
 
 /// The pattern for proving that one transaction conserves one asset.
@@ -232,9 +238,9 @@ pub enum AmountKind {
     /// A consumed output.
     Input,
     /// A supply change.
-    Supply {
+    SupplyChange {
         /// Whether the asset's issuer has signed the transaction.
-        issuer_signs: bool,
+        is_signed_by_issuer: bool,
     },
     /// A created output.
     Output {

@@ -35,14 +35,18 @@ pub struct ProverSettings {
     pub cache_bytes_max: usize,
     /// The interval, in transactions, between spot checks of the pattern cache, or 0 to disable them. A spot check
     /// proves one transaction in full with its actual amounts.
-    pub audit_every: u64,
+    pub transactions_per_cache_audit: u64,
     /// The limits of the solver.
     pub solver: SolverSettings,
 }
 
 impl Default for ProverSettings {
     fn default() -> Self {
-        Self { cache_bytes_max: 16 * 1024 * 1024, audit_every: 5_000, solver: SolverSettings::default() }
+        Self {
+            cache_bytes_max: 16 * 1024 * 1024,
+            transactions_per_cache_audit: 5_000,
+            solver: SolverSettings::default(),
+        }
     }
 }
 
@@ -98,11 +102,11 @@ pub struct ProofReport {
 /// A prover for the calling thread, with its solver and its pattern cache.
 #[derive(Debug)]
 pub struct Prover {
-    audit_every: u64,
+    transactions_per_cache_audit: u64,
     solver: ObligationSolver,
     cache: PatternCache,
     /// The result of proving the lemmas: their count, or an error. Without the lemmas, the obligations prove nothing.
-    lemma_result: Result<usize, String>,
+    proved_lemma_count: Result<usize, String>,
 }
 
 /// Combines the replay's and the solver's verdicts into the final verdict.
@@ -121,10 +125,10 @@ impl Prover {
     #[must_use]
     pub fn new(settings: ProverSettings) -> Self {
         Self {
-            audit_every: settings.audit_every,
+            transactions_per_cache_audit: settings.transactions_per_cache_audit,
             solver: ObligationSolver::new(settings.solver),
             cache: PatternCache::new(settings.cache_bytes_max),
-            lemma_result: lemmas::prove_once(),
+            proved_lemma_count: lemmas::prove_once(),
         }
     }
 
@@ -164,7 +168,10 @@ impl Prover {
     /// Checks the chunks of a batch with the solver only. If the replay has accepted them, stateless validation is not
     /// repeated.
     pub fn solve_batch(&mut self, chunks: &[&Chunk], replay_accepts: bool) -> SolverReport {
-        self.solve_decomposed(chunks, &Decomposition::from_chunks(chunks, replay_accepts, self.audit_every))
+        self.solve_decomposed(
+            chunks,
+            &Decomposition::from_chunks(chunks, replay_accepts, self.transactions_per_cache_audit),
+        )
     }
 
     /// Checks a batch with the solver only, using the proof obligations in `decomposition`.
@@ -185,7 +192,11 @@ impl Prover {
             transactions: chunks.iter().map(|chunk| saturating::to_u64(chunk.entries.len())).sum(),
             chunks: saturating::to_u64(chunks.len()),
             components: saturating::to_u64(decomposition.component_count),
-            windows: decomposition.patterns.iter().map(|used| saturating::to_u64(used.uses.len())).sum(),
+            windows: decomposition
+                .patterns
+                .iter()
+                .map(|used| saturating::to_u64(used.first_transaction_index_per_use.len()))
+                .sum(),
             solver_checks: after.attempt_count - before.attempt_count,
             solver_unknown: after.undecided_count - before.undecided_count,
             undecided: u64::from(matches!(report.verdict, Verdict::Inconclusive(_))),
@@ -202,7 +213,7 @@ impl Prover {
         decomposition: &Decomposition,
         report: &mut SolverReport,
     ) -> Result<(), Finding> {
-        self.lemma_result.clone().map_err(Finding::Inconclusive)?;
+        self.proved_lemma_count.clone().map_err(Finding::Inconclusive)?;
         for used in &decomposition.patterns {
             self.prove_pattern(chunks, used, report)?;
         }
@@ -222,7 +233,7 @@ impl Prover {
         used: &UsedPattern,
         report: &mut SolverReport,
     ) -> Result<(), Finding> {
-        let UsedPattern { pattern, first_instance: first, uses } = used;
+        let UsedPattern { pattern, first_instance: first, first_transaction_index_per_use: uses } = used;
         for (done, entry) in uses.iter().enumerate() {
             if let Some(digest) = self.cache.find(pattern) {
                 report.statistics.pattern_hits += saturating::to_u64(uses.len() - done);
@@ -268,7 +279,7 @@ impl Prover {
         report: &mut SolverReport,
     ) -> Result<(), Finding> {
         report.statistics.audits += 1;
-        report.solved_transaction_indexes.insert(instance.first_transaction);
+        report.solved_transaction_indexes.insert(instance.first_transaction_index);
         let (started, mut digest) = (Instant::now(), None);
         instance.pattern.for_each_canonical(|pattern| digest = digest.or_else(|| Some(pattern.digest())));
         let proof_result = self.prove_instance(chunks, instance);
@@ -339,7 +350,7 @@ impl TimedQuery {
 }
 
 fn inconclusive_finding(chunks: &[&Chunk], instance: &ProofObligation, reason: &str) -> Finding {
-    let entry = chunks.iter().flat_map(|chunk| &chunk.entries).nth(instance.first_transaction);
+    let entry = chunks.iter().flat_map(|chunk| &chunk.entries).nth(instance.first_transaction_index);
     let subject =
         entry.map_or_else(|| "the batch".to_owned(), |it| format!("transaction {} = {}", it.sequence, it.id()));
     Finding::Inconclusive(format!("the solver could not decide {subject}: {reason}"))
@@ -356,7 +367,8 @@ mod tests {
         let history = SampleHistory::new();
         let forgery = forgeries().into_iter().find(|forgery| forgery.name == "both spenders of one output committed");
         let chunks = forgery.map(|forgery| (forgery.forge)(&history)).unwrap_or_default();
-        let mut prover = Prover::new(ProverSettings { audit_every, ..ProverSettings::default() });
+        let mut prover =
+            Prover::new(ProverSettings { transactions_per_cache_audit: audit_every, ..ProverSettings::default() });
         for chunk in &chunks {
             for used in Decomposition::from_chunks(&[chunk], false, 0).patterns {
                 prover.cache.insert(&used.pattern, used.pattern.digest());
@@ -385,7 +397,8 @@ mod tests {
 
     #[test]
     fn nothing_is_proved_without_the_lemmas() {
-        let mut prover = Prover { lemma_result: Err("unproved".to_owned()), ..Prover::new(ProverSettings::default()) };
+        let mut prover =
+            Prover { proved_lemma_count: Err("unproved".to_owned()), ..Prover::new(ProverSettings::default()) };
         let report = prover.check_chunk(&SampleHistory::new().honest_chunks()[0], &mut fixture::genesis_replay());
         assert_eq!(report.verdict, Verdict::Inconclusive("unproved".to_owned()));
     }

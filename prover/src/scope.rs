@@ -10,7 +10,7 @@ pub struct ProofScope {
     /// The number of outputs that the batch's transactions touch.
     pub output_count: usize,
     /// The number of outputs that more than one transaction touches.
-    pub shared_output_count: usize,
+    pub multi_transaction_output_count: usize,
     /// The number of single-use terms and notes that the batch refers to.
     pub terms_and_note_count: usize,
     /// The number of atomic groups.
@@ -34,9 +34,11 @@ impl ProofScope {
         Ok(Self {
             output_count: outputs().count(),
             command_count: index.transactions.iter().filter(|it| is_command(it.entry)).count(),
-            shared_output_count: outputs().filter(|output| index.accessing_transactions(*output).count() > 1).count(),
+            multi_transaction_output_count: outputs()
+                .filter(|output| index.accessing_transactions(*output).count() > 1)
+                .count(),
             terms_and_note_count: index.objects.len() - outputs().count(),
-            group_count: index.submissions.iter().filter(|unit| body(unit.start).atomic.is_some()).count(),
+            group_count: index.submission_ranges.iter().filter(|unit| body(unit.start).atomic.is_some()).count(),
             signed_head_count: (0..index.transactions.len()).filter(|it| body(*it).seen_head.is_some()).count(),
         })
     }

@@ -82,7 +82,7 @@ pub struct SolverStatistics {
     /// The number of query attempts that the watchdog interrupted.
     pub interruption_count: u64,
     /// Number of times that the solver was replaced by a new one.
-    pub replacement_count: u64,
+    pub solver_replacement_count: u64,
     /// Time spent in the solver, including passing formulas to it.
     pub solving_time: Duration,
 }
@@ -110,7 +110,7 @@ impl ObligationSolver {
 
     /// Decides whether any of the formula's violations is satisfiable.
     pub fn decide(&mut self, formula: &Formula) -> SolverResult {
-        self.query(formula, &formula.goal())
+        self.query(formula, &formula.any_violation())
     }
 
     /// Decides whether the hypotheses of a formula can hold at all. If not, a proof would be vacuous.
@@ -156,7 +156,7 @@ impl ObligationSolver {
 
     fn replace_solver(&mut self, solver: Solver) {
         self.solver = solver;
-        self.statistics.replacement_count += 1;
+        self.statistics.solver_replacement_count += 1;
     }
 
     fn check(&self, formula: &Formula, goal: &Bool) -> SolverResult {

@@ -1,7 +1,8 @@
 //! Aligns the Raft log with a state machine whose state was replaced while Raft was not running.
 //!
-//! At startup, openraft assumes that the log agrees with the state machine. A state from another replica can be ahead of this log, or
-//! contradict its uncommitted tail. [`align_log`] then does what Raft does when it installs a snapshot.
+//! At startup, openraft assumes that the log agrees with the state machine. A state from another replica can be ahead
+//! of this log, or contradict its uncommitted tail. [`align_log_with_state_machine`] then does what Raft does when it
+//! installs a snapshot.
 
 use injected_bugs::{InjectedBug, is_injected};
 use storage::{LogBatch, LogEngine, MetaKey};
@@ -18,7 +19,7 @@ use crate::{EntryId, LogExtent, StartFault, encoding, log_store};
 ///
 /// # Panics
 /// If `last` contradicts a committed entry. The log is not changed then.
-pub async fn align_log(log: &dyn LogEngine, last: EntryId) -> Result<(), StartFault> {
+pub async fn align_log_with_state_machine(log: &dyn LogEngine, last: EntryId) -> Result<(), StartFault> {
     let (extent, id) = (LogExtent::read(log)?, LogId::from(last));
     let agrees = last.index < extent.begin_index
         || (last.index < extent.end_index && log_store::read_record(log, last.index)?.0.entry.log_id == id);
@@ -33,15 +34,15 @@ pub async fn align_log(log: &dyn LogEngine, last: EntryId) -> Result<(), StartFa
     let mut batch = LogBatch::new()
         .truncate_from(last.index.saturating_add(1))
         .purge_through(last.index)
-        .put_meta(MetaKey::Purged, encoding::encode(&id))
-        .put_meta(MetaKey::Committed, encoding::encode(&id));
-    if extent.vote < (last.term, last.node) || is_injected(InjectedBug::RepairLowersVote) {
+        .put_meta(MetaKey::LastPurgedEntry, encoding::encode(&id))
+        .put_meta(MetaKey::LastCommittedEntry, encoding::encode(&id));
+    if extent.vote_term_and_node < (last.term, last.node) || is_injected(InjectedBug::RepairLowersVote) {
         batch = batch.put_meta(MetaKey::Vote, encoding::encode(&Vote { leader_id: id.leader_id, committed: true }));
     }
     log.append(batch).await?;
     let aligned_extent = LogExtent::read(log)?;
     assert!(
-        aligned_extent.vote >= extent.vote || is_injected(InjectedBug::RepairLowersVote),
+        aligned_extent.vote_term_and_node >= extent.vote_term_and_node || is_injected(InjectedBug::RepairLowersVote),
         "a repair never lowers the vote"
     );
     assert_eq!(

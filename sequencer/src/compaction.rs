@@ -1,8 +1,9 @@
 //! Bounds the Raft log's size in bytes. When the log grows too large, the state machine takes a snapshot and the oldest
 //! entries are purged.
 //!
-//! Compaction retains `log_bytes_keep` bytes for lagging followers, the entries that the state machine needs for a
-//! restart, and the entries after any snapshot that is being sent. A follower that lags further receives a snapshot.
+//! Compaction retains `log_bytes_after_compaction` bytes for lagging followers, the entries that the state machine
+//! needs for a restart, and the entries after any snapshot that is being sent. A follower that lags further receives a
+//! snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,15 +54,17 @@ impl Compaction {
     /// Makes one attempt to compact a log that exceeds its limit by `excess` bytes. Returns `None` if the node has
     /// stopped.
     async fn compact(&self, excess: u64) -> Option<()> {
-        let (log, keep) = (Arc::clone(&self.log), self.options.log_bytes_keep);
-        let position = seams::offload(&*self.compute, move || log.purge_position(keep)).await;
+        let (log, keep) = (Arc::clone(&self.log), self.options.log_bytes_after_compaction);
+        let position = seams::offload(&*self.compute, move || log.highest_purgeable_index(keep)).await;
         let Ok(Some(position)) = position else { return Some(()) };
         let position = {
             let status = self.status.borrow();
             // Purge only applied entries, because a snapshot cannot include later entries, which may never be applied.
             let Some(applied) = status.last_applied else { return Some(()) };
-            let purge_limit =
-                self.snapshot_transfers.purge_limit(position, &status.match_index_by_node, excess).min(applied.index);
+            let purge_limit = self
+                .snapshot_transfers
+                .highest_purgeable_index(position, &status.match_index_by_node, excess)
+                .min(applied.index);
             if Some(purge_limit) <= status.purged_index {
                 return Some(());
             }

@@ -20,11 +20,11 @@ use crate::{NodeId, StartFault};
 openraft::declare_raft_types!(
     /// The type parameters of openraft.
     pub(crate) TypeConfig:
-        D = Payload,
-        R = Response,
+        D = ProposalPayload,
+        R = ApplyResponse,
         NodeId = NodeId,
         Node = RaftNode,
-        AsyncRuntime = DeterministicRng<SeamsRuntime>,
+        AsyncRuntime = DeterministicRng<TaskGroupRuntime>,
 );
 
 pub(crate) type Vote = alias::VoteOf<TypeConfig>;
@@ -39,15 +39,15 @@ pub(crate) type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
 /// The opaque bytes of a Raft proposal. `Debug` prints only their size, so that the content stays out of openraft's
 /// logs.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Payload(pub(crate) Bytes);
+pub(crate) struct ProposalPayload(pub(crate) Bytes);
 
-impl Debug for Payload {
+impl Debug for ProposalPayload {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} bytes", self.0.len())
     }
 }
 
-impl Display for Payload {
+impl Display for ProposalPayload {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         Debug::fmt(self, formatter)
     }
@@ -55,7 +55,7 @@ impl Display for Payload {
 
 /// The state machine's response to an applied log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Response(pub(crate) Bytes);
+pub(crate) struct ApplyResponse(pub(crate) Bytes);
 
 /// The data that the membership holds for each node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,15 +66,15 @@ pub(crate) struct RaftNode {
 /// A Tokio runtime for openraft that spawns every task in the node's task group, so that a simulated crash also aborts
 /// openraft's tasks. It is wrapped in [`DeterministicRng`], which is seeded from the node's entropy source in both
 /// production and simulations.
-pub(crate) struct SeamsRuntime(TokioRuntime);
+pub(crate) struct TaskGroupRuntime(TokioRuntime);
 
-impl Debug for SeamsRuntime {
+impl Debug for TaskGroupRuntime {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("SeamsRuntime")
+        formatter.write_str("TaskGroupRuntime")
     }
 }
 
-impl AsyncRuntime for SeamsRuntime {
+impl AsyncRuntime for TaskGroupRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
@@ -120,7 +120,7 @@ impl AsyncRuntime for SeamsRuntime {
     }
 
     fn new(threads: usize) -> Self {
-        SeamsRuntime(TokioRuntime::new(threads))
+        TaskGroupRuntime(TokioRuntime::new(threads))
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T
@@ -151,7 +151,7 @@ pub(crate) fn raft_config(options: &SequencerOptions) -> Result<Arc<openraft::Co
         // Disable openraft's handling of quorum loss, which would stop a leader from sending after any pause longer
         // than its lease. The `contact` module handles quorum loss instead.
         quorum_loss_probe_interval: is_injected(InjectedBug::ShortPauseStopsHeartbeats)
-            .then(|| saturating::millis(options.quiet_period())),
+            .then(|| saturating::millis(options.heartbeat_pause_for_election())),
         enable_pre_vote: Some(options.is_pre_vote_enabled),
         // Do not restore leadership after a restart, because the old leader would campaign without a pre-vote and could
         // depose its successor.

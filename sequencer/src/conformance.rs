@@ -33,9 +33,9 @@ const NOTHING_APPLIED: AppliedPosition =
 
 /// A test state machine that stores only its applied position.
 #[derive(Debug)]
-struct PositionMachine(RocksKv);
+struct MinimalStateMachine(RocksKv);
 
-impl Machine for PositionMachine {
+impl Machine for MinimalStateMachine {
     fn applied_position(&self) -> Result<Option<AppliedPosition>, MachineFault> {
         Ok(self.0.get(Table::Meta, b"applied")?.and_then(|row| AppliedPosition::decode(&row)))
     }
@@ -44,7 +44,7 @@ impl Machine for PositionMachine {
         for entry in &entries {
             let membership = match &entry.kind {
                 EntryKind::Membership(membership) => membership.clone(),
-                EntryKind::Blank | EntryKind::Entry(_) => {
+                EntryKind::Blank | EntryKind::ApplicationData(_) => {
                     self.applied_position()?.map(|applied| applied.membership).unwrap_or_default()
                 }
             };
@@ -135,7 +135,7 @@ impl StoreBuilder<TypeConfig, GaplessLog, StateMachine, TempDir> for TestStoreBu
         // Disable the cache, so that the tests read entries back from disk.
         let options = SequencerOptions { cache_bytes_max: 0, ..SequencerOptions::new(0) };
         let engine = SegmentLog::open(&directory.path().join("log"), b"suite", LogOptions::default()).unwrap();
-        let machine = Arc::new(PositionMachine(
+        let machine = Arc::new(MinimalStateMachine(
             RocksKv::open(&directory.path().join("kv"), b"suite", KvOptions::default()).unwrap(),
         ));
         let (store, log) =

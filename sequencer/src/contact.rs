@@ -25,7 +25,7 @@ pub(crate) struct FollowerContact(Mutex<ContactState>);
 #[derive(Debug, Default)]
 struct ContactState {
     last_response_by_node: BTreeMap<NodeId, FollowerResponse>,
-    sending_paused_term: Option<u64>,
+    sending_paused_in_raft_term: Option<u64>,
     resigned_term: Option<u64>,
 }
 
@@ -63,7 +63,7 @@ impl FollowerContact {
     /// Fails if the leader with this vote must not send, because it has resigned or is pausing to allow an election.
     pub(crate) fn check_may_send(&self, vote: Vote) -> Result<(), CallError> {
         let state = self.state();
-        if [state.sending_paused_term, state.resigned_term].contains(&Some(vote.leader_id.term)) {
+        if [state.sending_paused_in_raft_term, state.resigned_term].contains(&Some(vote.leader_id.term)) {
             return Err(CallError::Unreachable("this leader has stopped sending, to allow an election".to_owned()));
         }
         Ok(())
@@ -95,11 +95,11 @@ impl HeartbeatTask {
             // Extend the time limit by the election backoff, because followers do not respond while they sync their
             // vote for a new leader.
             let silence_max = self.options.election_timeout_min + self.election_backoff.backoff();
-            let period = (self.options.quiet_period() + self.election_backoff.backoff()).as_millis();
+            let period = (self.options.heartbeat_pause_for_election() + self.election_backoff.backoff()).as_millis();
             let is_quiet = without_majority
                 .checked_sub(silence_max)
                 .is_some_and(|over| (over.as_millis() / period).is_multiple_of(2));
-            self.follower_contact.state().sending_paused_term =
+            self.follower_contact.state().sending_paused_in_raft_term =
                 (is_quiet && !is_injected(InjectedBug::IsolatedLeaderBlocksElections)).then_some(term);
             if self.raft.trigger().heartbeat().await.is_err() {
                 return;

@@ -42,8 +42,10 @@ impl LogEngine for StalledLog {
     fn append(&self, batch: LogBatch) -> BoxFuture<'static, Result<(), StorageFault>> {
         self.batches.lock().push(batch);
         let mut unblocked = self.is_unblocked.subscribe();
-        async move { unblocked.wait_for(|unblocked| *unblocked).await.map(|_| ()).map_err(|_closed| StorageFault::Stopped) }
-            .boxed()
+        async move {
+            unblocked.wait_for(|unblocked| *unblocked).await.map(|_| ()).map_err(|_closed| StorageFault::EngineClosed)
+        }
+        .boxed()
     }
 
     fn read(&self, _range: Range<u64>, _bytes_max: usize) -> Result<Vec<(u64, Bytes)>, StorageFault> {
@@ -55,7 +57,7 @@ impl LogEngine for StalledLog {
     }
 
     fn meta(&self, key: MetaKey) -> Result<Option<Bytes>, StorageFault> {
-        Ok(self.committed_log_id.as_ref().filter(|_| key == MetaKey::Committed).map(encoding::encode))
+        Ok(self.committed_log_id.as_ref().filter(|_| key == MetaKey::LastCommittedEntry).map(encoding::encode))
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
@@ -307,7 +309,7 @@ async fn large_payloads_are_not_prefetched_and_are_restored_for_the_machine() {
         log_store::open(&options, stalled_log(None), Arc::new(Inline), machine, FatalFaultLatch::new()).unwrap();
     let entry = |index, bytes| crate::config::RaftEntry {
         log_id: log_id_at(index),
-        payload: openraft::EntryPayload::Normal(crate::config::Payload(vec![7; bytes].into())),
+        payload: openraft::EntryPayload::Normal(crate::config::ProposalPayload(vec![7; bytes].into())),
     };
     let entries = [entry(0, 100), entry(1, 1 << 20), entry(2, 0)];
     store.append(entries.clone(), openraft::storage::IOFlushed::noop()).await.unwrap();

@@ -21,12 +21,12 @@ use crate::SequencerOptions;
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 /// The number of election timeouts by which a last-resort candidate delays its campaign, so that other voters can win
 /// first. It includes the extra timeout that those voters wait after seeing a longer log.
-const LAST_RESORT_DELAY_TIMEOUTS: u32 = 4;
+const LAST_RESORT_CAMPAIGN_DELAY_FACTOR: u32 = 4;
 
 #[derive(Debug)]
 pub(crate) struct ElectionBackoff {
     vote_timeout: Duration,
-    last_resort_delay: Duration,
+    last_resort_campaign_delay: Duration,
     receive_idle_timeout: Duration,
     state: Mutex<BackoffState>,
 }
@@ -37,21 +37,21 @@ struct BackoffState {
     /// The number of terms in which this node has stored a vote since the last commit.
     attempt_count: u32,
     /// The time at which the last vote was stored, and the duration of the backoff that started then.
-    backoff: Option<(Instant, Duration)>,
+    start_time_and_duration: Option<(Instant, Duration)>,
     /// When a part of a large entry last arrived.
     last_received_at: Option<Instant>,
     is_last_resort_candidate: bool,
     /// The times at which this node was first and most recently granted a pre-vote during the current leader outage.
-    pre_vote_grant_times: Option<(Instant, Instant)>,
+    first_and_last_pre_vote_granted_at: Option<(Instant, Instant)>,
 }
 
 impl ElectionBackoff {
     pub(crate) fn new(options: &SequencerOptions) -> Self {
-        let head_start = options.election_timeout_max * LAST_RESORT_DELAY_TIMEOUTS;
+        let head_start = options.election_timeout_max * LAST_RESORT_CAMPAIGN_DELAY_FACTOR;
         Self {
             vote_timeout: options.vote_timeout(),
-            last_resort_delay: head_start,
-            receive_idle_timeout: options.quiet_period(),
+            last_resort_campaign_delay: head_start,
+            receive_idle_timeout: options.heartbeat_pause_for_election(),
             state: Mutex::default(),
         }
     }
@@ -67,22 +67,23 @@ impl ElectionBackoff {
         // Scale the backoff with this node's sync time, because the other disks are probably as slow. Cap it, so that a
         // single long stall has little effect.
         let wait = (sync * 3).clamp(scaled_timeout.saturating_sub(self.vote_timeout), scaled_timeout * 8);
-        state.backoff = (!is_injected(InjectedBug::ElectionsWithoutBackoff)).then(|| (Instant::now(), wait));
-        state.pre_vote_grant_times = None;
+        state.start_time_and_duration =
+            (!is_injected(InjectedBug::ElectionsWithoutBackoff)).then(|| (Instant::now(), wait));
+        state.first_and_last_pre_vote_granted_at = None;
     }
 
     /// Resets the backoff after an entry of `term` commits, unless this node has voted in a later term.
     pub(crate) fn record_commit(&self, term: u64) {
         let mut state = self.state.lock();
         if term >= state.term {
-            (state.attempt_count, state.backoff) = (0, None);
+            (state.attempt_count, state.start_time_and_duration) = (0, None);
         }
     }
 
     /// Returns the current election backoff, by which election-related timeouts are extended. It is zero once the new
     /// leader has committed an entry.
     pub(crate) fn backoff(&self) -> Duration {
-        self.state.lock().backoff.map_or(Duration::ZERO, |(_, wait)| wait)
+        self.state.lock().start_time_and_duration.map_or(Duration::ZERO, |(_, wait)| wait)
     }
 
     /// Records that a part of a large entry has arrived.
@@ -95,7 +96,7 @@ impl ElectionBackoff {
         self.state.lock().last_received_at.is_some_and(|at| at.elapsed() < self.receive_idle_timeout)
     }
 
-    pub(crate) fn set_last_resort(&self, is_last_resort: bool) {
+    pub(crate) fn set_last_resort_candidate(&self, is_last_resort: bool) {
         self.state.lock().is_last_resort_candidate = is_last_resort;
     }
 
@@ -104,15 +105,15 @@ impl ElectionBackoff {
     pub(crate) fn accepts_pre_vote_grant(&self, requested: Instant) -> bool {
         let is_receiving = self.is_receiving_large_entry();
         let (mut state, now) = (self.state.lock(), Instant::now());
-        if is_receiving || state.backoff.is_some_and(|(stored, wait)| requested < stored + wait) {
+        if is_receiving || state.start_time_and_duration.is_some_and(|(stored, wait)| requested < stored + wait) {
             return false;
         }
         let first_granted_at = state
-            .pre_vote_grant_times
-            .filter(|(_, latest)| now < *latest + self.last_resort_delay)
+            .first_and_last_pre_vote_granted_at
+            .filter(|(_, latest)| now < *latest + self.last_resort_campaign_delay)
             .map_or(now, |(first_granted_at, _)| first_granted_at);
-        state.pre_vote_grant_times = Some((first_granted_at, now));
-        !state.is_last_resort_candidate || now >= first_granted_at + self.last_resort_delay
+        state.first_and_last_pre_vote_granted_at = Some((first_granted_at, now));
+        !state.is_last_resort_candidate || now >= first_granted_at + self.last_resort_campaign_delay
     }
 }
 
@@ -145,7 +146,7 @@ mod tests {
         assert!(
             election_backoff.is_receiving_large_entry() && !election_backoff.accepts_pre_vote_grant(Instant::now())
         );
-        tokio::time::advance(options.quiet_period()).await;
+        tokio::time::advance(options.heartbeat_pause_for_election()).await;
         assert!(
             !election_backoff.is_receiving_large_entry() && election_backoff.accepts_pre_vote_grant(Instant::now())
         );
@@ -154,7 +155,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_last_resort_candidate_delays_its_campaign_in_every_outage() {
         let (election_backoff, mut accepted) = (ElectionBackoff::new(&SequencerOptions::new(1)), Vec::new());
-        election_backoff.set_last_resort(true);
+        election_backoff.set_last_resort_candidate(true);
         for seconds in [0, 2, 2, 60, 2, 2] {
             tokio::time::advance(Duration::from_secs(seconds)).await;
             accepted.push(election_backoff.accepts_pre_vote_grant(Instant::now()));

@@ -20,7 +20,9 @@ use seams::saturating;
 use seams::{Address, Method};
 
 use crate::NodeId;
-use crate::config::{LeaderId, LogId, Membership, Payload, RaftEntry, RaftNode, StoredMembership, TypeConfig, Vote};
+use crate::config::{
+    LeaderId, LogId, Membership, ProposalPayload, RaftEntry, RaftNode, StoredMembership, TypeConfig, Vote,
+};
 use crate::machine::{AppliedPosition, EntryId};
 use crate::status::{self, Leader, Members};
 
@@ -62,7 +64,7 @@ fn write_borsh(bytes: &mut Vec<u8>, form: &impl BorshSerialize) {
 }
 
 /// Decodes a value from the front of the bytes and advances past it.
-fn read_front<F: BorshDeserialize>(bytes: &mut Bytes) -> Option<F> {
+fn decode_and_advance<F: BorshDeserialize>(bytes: &mut Bytes) -> Option<F> {
     let mut rest: &[u8] = bytes;
     let form = F::deserialize(&mut rest).ok()?;
     let consumed_bytes = bytes.len() - rest.len();
@@ -178,10 +180,10 @@ impl AppliedPosition {
     #[must_use]
     pub fn decode(encoded: &Bytes) -> Option<Self> {
         let mut rest = encoded.clone();
-        if read_front::<u8>(&mut rest)? != FORMAT_VERSION {
+        if decode_and_advance::<u8>(&mut rest)? != FORMAT_VERSION {
             return None;
         }
-        Some(Self { last_entry: read_front(&mut rest)?, membership: rest })
+        Some(Self { last_entry: decode_and_advance(&mut rest)?, membership: rest })
     }
 
     /// The members at this position; `None` if they cannot be decoded.
@@ -208,7 +210,7 @@ impl AppliedPosition {
 enum EntryKindForm {
     Blank,
     Membership(MembershipForm),
-    Entry,
+    ApplicationData,
 }
 
 /// Appends the encoding of `entry` to `bytes`, with the payload last.
@@ -217,19 +219,19 @@ fn write_entry(bytes: &mut Vec<u8>, entry: &RaftEntry) {
     match &entry.payload {
         EntryPayload::Blank => write_borsh(bytes, &(id, EntryKindForm::Blank)),
         EntryPayload::Membership(membership) => write_borsh(bytes, &(id, EntryKindForm::Membership(membership.into()))),
-        EntryPayload::Normal(Payload(payload)) => {
-            write_borsh(bytes, &(id, EntryKindForm::Entry));
+        EntryPayload::Normal(ProposalPayload(payload)) => {
+            write_borsh(bytes, &(id, EntryKindForm::ApplicationData));
             bytes.extend_from_slice(payload);
         }
     }
 }
 
 fn read_entry(mut bytes: Bytes) -> Option<RaftEntry> {
-    let (id, kind): (EntryId, EntryKindForm) = read_front(&mut bytes)?;
+    let (id, kind): (EntryId, EntryKindForm) = decode_and_advance(&mut bytes)?;
     let payload = match kind {
         EntryKindForm::Blank if bytes.is_empty() => EntryPayload::Blank,
         EntryKindForm::Membership(form) if bytes.is_empty() => EntryPayload::Membership(form.into_membership()?),
-        EntryKindForm::Entry => EntryPayload::Normal(Payload(bytes)),
+        EntryKindForm::ApplicationData => EntryPayload::Normal(ProposalPayload(bytes)),
         EntryKindForm::Blank | EntryKindForm::Membership(_) => return None,
     };
     Some(RaftEntry { log_id: id.into(), payload })
@@ -240,15 +242,15 @@ pub(crate) fn entry_bytes(entry: &RaftEntry) -> usize {
     const HEADER_BYTES: usize = 40;
     match &entry.payload {
         EntryPayload::Blank | EntryPayload::Membership(_) => HEADER_BYTES,
-        EntryPayload::Normal(Payload(payload)) => HEADER_BYTES.saturating_add(payload.len()),
+        EntryPayload::Normal(ProposalPayload(payload)) => HEADER_BYTES.saturating_add(payload.len()),
     }
 }
 
-/// An entry as stored in the log. `written_bytes` is the total number of bytes ever written to the log, up to and
-/// including this entry. The size of any range is therefore known without reading its entries.
+/// An entry as stored in the log. `cumulative_log_bytes` is the total number of bytes ever written to the log, up to
+/// and including this entry. The size of any range is therefore known without reading its entries.
 #[derive(Debug, Clone)]
 pub(crate) struct LogRecord {
-    pub(crate) written_bytes: u64,
+    pub(crate) cumulative_log_bytes: u64,
     pub(crate) entry: RaftEntry,
 }
 
@@ -268,12 +270,12 @@ pub(crate) fn encode_record(entry: &RaftEntry, written_before: u64) -> (Bytes, u
 
 pub(crate) fn decode_record(mut bytes: Bytes) -> Result<LogRecord, DecodeError> {
     let malformed = DecodeError("log record");
-    if read_front::<u8>(&mut bytes).ok_or(malformed)? != FORMAT_VERSION {
+    if decode_and_advance::<u8>(&mut bytes).ok_or(malformed)? != FORMAT_VERSION {
         return Err(malformed);
     }
-    let written_bytes = read_front(&mut bytes).ok_or(malformed)?;
+    let written_bytes = decode_and_advance(&mut bytes).ok_or(malformed)?;
     let entry = read_entry(bytes).ok_or(malformed)?;
-    Ok(LogRecord { written_bytes, entry })
+    Ok(LogRecord { cumulative_log_bytes: written_bytes, entry })
 }
 
 // ---- append ----
@@ -314,14 +316,14 @@ pub(crate) fn decode_append(bytes: Bytes) -> Result<AppendEntriesRequest<TypeCon
 }
 
 fn read_append(mut bytes: Bytes) -> Option<AppendEntriesRequest<TypeConfig>> {
-    if read_front::<u8>(&mut bytes)? != FORMAT_VERSION {
+    if decode_and_advance::<u8>(&mut bytes)? != FORMAT_VERSION {
         return None;
     }
-    let header: AppendHeader = read_front(&mut bytes)?;
+    let header: AppendHeader = decode_and_advance(&mut bytes)?;
     let mut entries = Vec::new();
     let mut index = header.previous_log_id.map_or(0, |previous| previous.index.saturating_add(1));
     for _ in 0..header.entry_count {
-        let length = usize::try_from(read_front::<u32>(&mut bytes)?).ok()?;
+        let length = usize::try_from(decode_and_advance::<u32>(&mut bytes)?).ok()?;
         if length > bytes.len() {
             return None;
         }
@@ -344,7 +346,7 @@ fn read_append(mut bytes: Bytes) -> Option<AppendEntriesRequest<TypeConfig>> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) enum AppendResponse {
     Success,
-    Partial(Option<EntryId>),
+    PartialSuccess(Option<EntryId>),
     Conflict,
     HigherVote(VoteForm),
 }
@@ -359,7 +361,7 @@ impl AppendResponse {
     pub(crate) fn new(result: &AppendResult<TypeConfig>, last: Option<LogId>) -> Self {
         match result {
             Ok(matched) if *matched == last => Self::Success,
-            Ok(matched) => Self::Partial(matched.map(EntryId::from)),
+            Ok(matched) => Self::PartialSuccess(matched.map(EntryId::from)),
             Err(AppendError::Conflict { .. }) => Self::Conflict,
             Err(AppendError::HigherVote(vote)) => Self::HigherVote((*vote).into()),
         }
@@ -373,7 +375,7 @@ impl AppendResponse {
         let (previous, last) = (request.prev_log_id, last_log_id(request));
         let result = match self {
             Self::Success => Some(Ok(last)),
-            Self::Partial(matched) => {
+            Self::PartialSuccess(matched) => {
                 let matched = matched.map(LogId::from);
                 (previous..=last).contains(&matched).then_some(Ok(matched))
             }
@@ -610,10 +612,10 @@ pub(crate) fn encode_transfer(request: &TransferRequest) -> Bytes {
 
 pub(crate) fn decode_transfer(mut bytes: Bytes) -> Result<TransferRequest, DecodeError> {
     let malformed = DecodeError("snapshot piece");
-    if read_front::<u8>(&mut bytes).ok_or(malformed)? != FORMAT_VERSION {
+    if decode_and_advance::<u8>(&mut bytes).ok_or(malformed)? != FORMAT_VERSION {
         return Err(malformed);
     }
-    match read_front::<TransferHeader>(&mut bytes).ok_or(malformed)? {
+    match decode_and_advance::<TransferHeader>(&mut bytes).ok_or(malformed)? {
         TransferHeader::Begin { vote } => Ok(TransferRequest::Begin { vote: vote.into(), manifest: bytes }),
         TransferHeader::Piece { transfer_id: transfer, file, offset } => {
             Ok(TransferRequest::Piece { transfer_id: transfer, file, offset, bytes })

@@ -42,7 +42,7 @@ pub enum StartFault {
     Log(#[from] StorageFault),
     /// The log contains data that this version cannot read.
     #[error("log: {0} is not in a format that this binary can read: start the version that wrote it")]
-    Encoding(&'static str),
+    UndecodableLog(&'static str),
     /// Entries are missing at the beginning of the log.
     #[error(
         "log: begins at {first_index} although it was purged through {purged_index:?}: replace this node, using a new node id"
@@ -65,7 +65,7 @@ pub enum StartFault {
     },
     /// Recovery failed, because the log and the state machine are inconsistent or one of them reported a fault.
     #[error("recovery: {0}")]
-    Recovery(FatalFault),
+    RecoveryFailed(FatalFault),
 }
 
 /// Why the cluster's initial membership could not be written.
@@ -107,7 +107,7 @@ pub enum ProposeFault {
     },
     /// It is unknown whether the entry was or will be applied.
     #[error("outcome unknown: {0}")]
-    Unknown(String),
+    OutcomeUnknown(String),
 }
 
 impl ProposeFault {
@@ -115,7 +115,7 @@ impl ProposeFault {
     pub fn may_be_applied(&self) -> bool {
         match self {
             ProposeFault::NotLeader { .. } | ProposeFault::Overloaded { .. } | ProposeFault::TooLarge { .. } => false,
-            ProposeFault::Unknown(_) => true,
+            ProposeFault::OutcomeUnknown(_) => true,
         }
     }
 }
@@ -161,7 +161,7 @@ pub enum MemberFault {
     /// The outcome is unknown, and the membership change may still take effect. The caller should check the current
     /// members.
     #[error("outcome unknown: {0}")]
-    Unknown(String),
+    OutcomeUnknown(String),
 }
 
 fn describe_leader(leader: &Option<Leader>) -> String {

@@ -46,7 +46,7 @@ mod transfers;
 #[cfg(test)]
 mod durability;
 
-pub use alignment::align_log;
+pub use alignment::align_log_with_state_machine;
 pub use encoding::{fuzz_decoders, message_sender};
 pub use fault::{FatalFault, InitializeFault, MemberFault, ProposeFault, ReadFault, StartFault};
 pub use log_store::LogExtent;

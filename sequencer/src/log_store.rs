@@ -63,7 +63,7 @@ struct LogStoreState {
     vote: Option<Vote>,
     last_committed: Option<LogId>,
     /// Whether `last_committed` has changed since it was last queued for writing to disk.
-    is_committed_dirty: bool,
+    is_commit_index_dirty: bool,
     last_purged: Option<LogId>,
     /// The id of the last entry in the log, or of the last purged entry if the log is empty.
     last_log_id: Option<LogId>,
@@ -76,7 +76,7 @@ struct LogStoreState {
     /// The index after the last entry that is known to be synced to disk.
     durable_end_index: u64,
     /// A counter that increases with every truncation or purge, so that readers can detect concurrent removals.
-    removal_count: u64,
+    truncation_and_purge_count: u64,
     cache: EntryCache,
     sync_times: SyncTimes,
 }
@@ -135,7 +135,7 @@ impl LogStoreInner {
 
     /// Writes the commit index to disk now, instead of with the next append. The write is queued after the entries that
     /// it covers.
-    pub(crate) async fn write_committed(&self) -> Result<(), StorageFault> {
+    pub(crate) async fn write_commit_index(&self) -> Result<(), StorageFault> {
         let sync_completion = {
             let state = self.state();
             // Skip a commit index that is outside the log. After a snapshot is installed, the index can be ahead of the
@@ -144,7 +144,7 @@ impl LogStoreInner {
                 state.last_committed.filter(|id| (state.begin_index()..state.end_index()).contains(&id.index));
             let Some(committed) = committed else { return Ok(()) };
             // Queue the write while holding the lock, so that it cannot overwrite a newer commit index.
-            self.engine.append(LogBatch::new().put_meta(MetaKey::Committed, encoding::encode(&committed)))
+            self.engine.append(LogBatch::new().put_meta(MetaKey::LastCommittedEntry, encoding::encode(&committed)))
         };
         sync_completion.await
     }
@@ -202,7 +202,7 @@ pub struct LogExtent {
     /// The index after the last entry that is stored as committed.
     pub committed_end_index: u64,
     /// The term and node id of the last stored vote. Later votes compare as greater.
-    pub vote: (u64, NodeId),
+    pub vote_term_and_node: (u64, NodeId),
 }
 
 impl LogExtent {
@@ -217,25 +217,25 @@ impl LogExtent {
             begin_index: state.begin_index(),
             end_index: state.end_index(),
             committed_end_index: index_after(state.last_committed),
-            vote: vote.unwrap_or_default(),
+            vote_term_and_node: vote.unwrap_or_default(),
         })
     }
 }
 
 fn load_state(engine: &dyn LogEngine) -> Result<LogStoreState, StartFault> {
-    let last_purged: Option<LogId> = read_meta(engine, MetaKey::Purged)?;
+    let last_purged: Option<LogId> = read_meta(engine, MetaKey::LastPurgedEntry)?;
     let begin = index_after(last_purged);
     let mut state = LogStoreState {
         vote: read_meta(engine, MetaKey::Vote)?,
-        last_committed: read_meta(engine, MetaKey::Committed)?,
-        is_committed_dirty: false,
+        last_committed: read_meta(engine, MetaKey::LastCommittedEntry)?,
+        is_commit_index_dirty: false,
         last_purged,
         last_log_id: last_purged,
         written_bytes: 0,
         purged_bytes: 0,
         committed_bytes: 0,
         durable_end_index: begin,
-        removal_count: 0,
+        truncation_and_purge_count: 0,
         cache: EntryCache::default(),
         sync_times: SyncTimes::default(),
     };
@@ -249,9 +249,9 @@ fn load_state(engine: &dyn LogEngine) -> Result<LogStoreState, StartFault> {
         let (first, first_bytes) = read_record(engine, first)?;
         let (last, _) = read_record(engine, last)?;
         state.last_log_id = Some(last.entry.log_id);
-        state.written_bytes = last.written_bytes;
-        state.committed_bytes = last.written_bytes;
-        state.purged_bytes = first.written_bytes.saturating_sub(first_bytes);
+        state.written_bytes = last.cumulative_log_bytes;
+        state.committed_bytes = last.cumulative_log_bytes;
+        state.purged_bytes = first.cumulative_log_bytes.saturating_sub(first_bytes);
         state.durable_end_index = index_after(state.last_log_id);
     }
     if let Some(committed) = state.last_committed.filter(|committed| index_after(Some(*committed)) > state.end_index())
@@ -267,7 +267,7 @@ fn load_state(engine: &dyn LogEngine) -> Result<LogStoreState, StartFault> {
 
 fn read_meta<T: EncodedForm>(engine: &dyn LogEngine, key: MetaKey) -> Result<Option<T>, StartFault> {
     let Some(bytes) = engine.meta(key)? else { return Ok(None) };
-    encoding::decode(&bytes).map(Some).map_err(|DecodeError(subject)| StartFault::Encoding(subject))
+    encoding::decode(&bytes).map(Some).map_err(|DecodeError(subject)| StartFault::UndecodableLog(subject))
 }
 
 /// Reads the log record at `index`, and returns it with its length in bytes.
@@ -275,7 +275,7 @@ pub(crate) fn read_record(engine: &dyn LogEngine, index: u64) -> Result<(encodin
     let found = engine.read(index..index.saturating_add(1), 1)?.pop();
     let (_, bytes) = found.ok_or(StartFault::FirstEntriesMissing { first_index: index, purged_index: None })?;
     let length = u64::try_from(bytes.len()).expect("a record is shorter than 2^64 bytes");
-    let record = encoding::decode_record(bytes).map_err(|DecodeError(subject)| StartFault::Encoding(subject))?;
+    let record = encoding::decode_record(bytes).map_err(|DecodeError(subject)| StartFault::UndecodableLog(subject))?;
     Ok((record, length))
 }
 

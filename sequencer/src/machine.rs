@@ -54,7 +54,7 @@ pub enum EntryKind {
     /// An encoded membership change. The state machine stores the opaque bytes in [`AppliedPosition::membership`].
     Membership(Bytes),
     /// An application entry with the proposed bytes, which are opaque to the sequencer.
-    Entry(Bytes),
+    ApplicationData(Bytes),
 }
 
 /// The replicated state machine, as the sequencer sees it.

@@ -129,7 +129,7 @@ impl Sequencer {
     /// different node if that voter has just failed.
     ///
     /// # Errors
-    /// [`MemberFault`]. After [`MemberFault::Unknown`], this node may lead again.
+    /// [`MemberFault`]. After [`MemberFault::OutcomeUnknown`], this node may lead again.
     #[compiled_once]
     pub async fn transfer_leader(&self, to: NodeId, timeout: Duration) -> Result<NodeId, MemberFault> {
         let _one_at_a_time = self.membership_change_lock().lock().await;
@@ -153,7 +153,7 @@ impl Sequencer {
         if let Some(successor) = successor {
             return Ok(successor);
         }
-        Err(MemberFault::Unknown(format!(
+        Err(MemberFault::OutcomeUnknown(format!(
             "node {to} did not take over in time; a new election will choose the leader"
         )))
     }
@@ -187,8 +187,8 @@ impl Sequencer {
         match self.local_read_index(self.options().election_timeout_max).await {
             Ok(ReadIndexResponse::Index(_)) => Ok(()),
             Ok(ReadIndexResponse::NotLeader(leader)) => Err(MemberFault::NotLeader { leader }),
-            Ok(ReadIndexResponse::NoMajority(reason)) => Err(MemberFault::Unknown(reason)),
-            Err(fault) => Err(MemberFault::Unknown(fault.to_string())),
+            Ok(ReadIndexResponse::NoMajority(reason)) => Err(MemberFault::OutcomeUnknown(reason)),
+            Err(fault) => Err(MemberFault::OutcomeUnknown(fault.to_string())),
         }
     }
 
@@ -209,7 +209,7 @@ impl Sequencer {
             return Err(MemberFault::Refused(format!("node {id} has not stored an entry yet")));
         };
         let lag = status.last_log_index.unwrap_or(0).saturating_sub(match_index);
-        let lag_max = self.options().promote_lag_entries_max;
+        let lag_max = self.options().learner_promotion_lag_entries_max;
         if lag > lag_max {
             let reason = format!("node {id} lags by {lag} entries; the limit is {lag_max}");
             return Err(MemberFault::Refused(reason));
@@ -258,7 +258,7 @@ fn time_since_last_response(metrics: &RaftMetrics, id: NodeId) -> Option<Duratio
 }
 
 fn unknown_outcome(error: impl ToString) -> MemberFault {
-    MemberFault::Unknown(error.to_string())
+    MemberFault::OutcomeUnknown(error.to_string())
 }
 
 fn to_member_fault(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MemberFault {

@@ -26,7 +26,7 @@ pub struct StateOffer {
     vote: Vote,
     /// The last Raft log index of the offered state. A state fetched from other members must reach at least this index
     /// to replace the offer.
-    pub index: u64,
+    pub last_log_index: u64,
     /// The cluster members according to the offered snapshot. They have not been verified.
     pub members: Members,
 }
@@ -46,7 +46,7 @@ impl StateOffer {
     /// Returns whether a [`seams::Method::RaftSnapshotChunk`] message continues a snapshot transfer, rather than
     /// starting one.
     #[must_use]
-    pub fn continues_transfer(body: &Bytes) -> bool {
+    pub fn is_snapshot_continuation(body: &Bytes) -> bool {
         matches!(
             encoding::decode_transfer(body.clone()),
             Ok(TransferRequest::Piece { .. } | TransferRequest::Finish { .. })
@@ -58,7 +58,10 @@ impl StateOffer {
     #[must_use]
     pub fn from_append(body: &Bytes) -> Option<(Self, bool)> {
         let request = encoding::decode_append(body.clone()).ok()?;
-        Some((Self { vote: request.vote, index: 0, members: Members::default() }, !request.entries.is_empty()))
+        Some((
+            Self { vote: request.vote, last_log_index: 0, members: Members::default() },
+            !request.entries.is_empty(),
+        ))
     }
 
     /// Returns the offer in a [`seams::Method::RaftSnapshotChunk`] message, if that message begins a transfer.
@@ -68,7 +71,7 @@ impl StateOffer {
             return None;
         };
         let position = AppliedPosition::decode(Manifest::decode(&manifest)?.label())?;
-        Some(Self { vote, index: position.last_entry.index, members: position.members().unwrap_or_default() })
+        Some(Self { vote, last_log_index: position.last_entry.index, members: position.members().unwrap_or_default() })
     }
 }
 
@@ -78,7 +81,7 @@ impl Sequencer {
     pub fn needs_offered_state(&self, offer: &StateOffer) -> bool {
         let current_vote = self.raft().metrics().borrow_watched().vote;
         offer.vote.partial_cmp(&current_vote).is_some_and(Ordering::is_ge)
-            && *self.watch_applied().borrow() < Some(offer.index)
+            && *self.watch_applied_index().borrow() < Some(offer.last_log_index)
     }
 
     /// Installs the independently fetched state in `sink` instead of the state that the leader offered. `position` must
@@ -102,7 +105,7 @@ impl Sequencer {
         let meta = state_machine::snapshot_meta(position).ok_or("its membership cannot be read")?;
         let snapshot = RaftSnapshot { meta, snapshot: SnapshotData::Received(sink) };
         self.raft().install_full_snapshot(vote, snapshot).await.map_err(|_stopped| self.stop_reason())?;
-        let is_installed = *self.watch_applied().borrow() >= Some(last.index);
+        let is_installed = *self.watch_applied_index().borrow() >= Some(last.index);
         if is_installed { Ok(()) } else { Err("the leader has changed".to_owned()) }
     }
 

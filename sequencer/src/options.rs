@@ -59,9 +59,9 @@ pub struct SequencerOptions {
     /// The log size, in bytes, above which the log is compacted.
     pub log_bytes_max: u64,
     /// Bytes that compaction keeps for followers that lag behind.
-    pub log_bytes_keep: u64,
+    pub log_bytes_after_compaction: u64,
     /// The maximum number of entries by which a learner may lag when it is promoted to a voter.
-    pub promote_lag_entries_max: u64,
+    pub learner_promotion_lag_entries_max: u64,
 }
 
 impl SequencerOptions {
@@ -85,8 +85,8 @@ impl SequencerOptions {
             proposal_bytes_max: 128 * MIB,
             cache_bytes_max: 64 * MIB,
             log_bytes_max: 1024 * 1024 * 1024,
-            log_bytes_keep: 256 * 1024 * 1024,
-            promote_lag_entries_max: 1000,
+            log_bytes_after_compaction: 256 * 1024 * 1024,
+            learner_promotion_lag_entries_max: 1000,
         }
     }
 
@@ -118,7 +118,7 @@ impl SequencerOptions {
 
     /// Returns how long a leader must stop sending for its followers to start an election. This covers a late
     /// heartbeat, the election timeout and the pre-vote.
-    pub(crate) fn quiet_period(&self) -> Duration {
+    pub(crate) fn heartbeat_pause_for_election(&self) -> Duration {
         self.election_timeout_max + self.heartbeat_timeout() * 3
     }
 
@@ -139,7 +139,10 @@ impl SequencerOptions {
                 self.heartbeat_interval * 2 <= self.election_timeout_max / 2,
                 "two heartbeats fit into half of election_timeout_max",
             ),
-            (self.log_bytes_keep < self.log_bytes_max, "log_bytes_keep is smaller than log_bytes_max"),
+            (
+                self.log_bytes_after_compaction < self.log_bytes_max,
+                "log_bytes_after_compaction is smaller than log_bytes_max",
+            ),
             (self.entry_bytes_max <= self.proposal_bytes_max, "entry_bytes_max fits in proposal_bytes_max"),
             (u32::try_from(self.entry_bytes_max).is_ok(), "entry_bytes_max is below 4 GiB"),
             (self.snapshot_piece_bytes > 0, "snapshot_piece_bytes is not 0"),

@@ -36,7 +36,7 @@ impl Sequencer {
     /// Sets whether this node campaigns only as a last resort, after no other node has won for several election
     /// timeouts.
     pub fn set_last_resort_candidate(&self, is_last_resort: bool) {
-        self.log().election_backoff.set_last_resort(is_last_resort);
+        self.log().election_backoff.set_last_resort_candidate(is_last_resort);
     }
 
     /// Ends this node's leadership in `term`, and asks a voter to campaign at once. Unlike [`Self::transfer_leader`], it does not

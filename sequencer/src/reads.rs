@@ -50,7 +50,7 @@ impl Sequencer {
     /// # Errors
     /// [`ReadFault::Timeout`] and [`ReadFault::Stopped`].
     pub async fn wait_applied(&self, index: u64, timeout: Duration) -> Result<(), ReadFault> {
-        let mut applied_index = self.watch_applied();
+        let mut applied_index = self.watch_applied_index();
         let wait_for_index = applied_index.wait_for(|applied_index| *applied_index >= Some(index));
         match tokio::time::timeout(timeout, wait_for_index).await {
             Ok(Ok(_)) => Ok(()),

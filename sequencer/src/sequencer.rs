@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::NodeId;
 use crate::compaction::Compaction;
-use crate::config::{Payload, RaftMetrics, RaftNode, Response, SeamsRuntime, TypeConfig, raft_config};
+use crate::config::{ApplyResponse, ProposalPayload, RaftMetrics, RaftNode, TaskGroupRuntime, TypeConfig, raft_config};
 use crate::contact::{FollowerContact, HeartbeatTask};
 use crate::encoding;
 use crate::fault::{FatalFault, FatalFaultLatch, InitializeFault, ProposeFault, StartFault};
@@ -40,7 +40,7 @@ use crate::transfers::{SnapshotProgress, SnapshotTransfers};
 
 /// The number of election timeouts without contact after which the leader is considered lost. This allows for an
 /// election, and for an occasionally overloaded host.
-const LEADER_LOST_AFTER_TIMEOUTS: u32 = 4;
+const ELECTION_TIMEOUTS_UNTIL_LEADER_LOST: u32 = 4;
 
 /// The dependencies of a node.
 #[derive(Debug, Clone)]
@@ -126,7 +126,7 @@ impl Sequencer {
         let (store, log) = log_store::open(&options, log, Arc::clone(&compute), Arc::clone(&machine), fatal.clone())?;
         let state_machine =
             StateMachine::new(&options, Arc::clone(&machine), Arc::clone(&compute), Arc::clone(&log), fatal.clone());
-        state_machine.open().await.map_err(|fault| StartFault::Recovery(FatalFault::Machine(fault)))?;
+        state_machine.open().await.map_err(|fault| StartFault::RecoveryFailed(FatalFault::Machine(fault)))?;
         let transfers = SnapshotTransfers::default();
         let (waiters, contact) = (Arc::default(), Arc::default());
         let network = PeerFactory {
@@ -140,7 +140,7 @@ impl Sequencer {
         };
         let raft = Raft::new(options.id, config, network, store, state_machine.clone());
         let raft = with_rng_seed(next_u64(&*entropy), raft).await.map_err(|error| {
-            StartFault::Recovery(fatal.first_fault().unwrap_or_else(|| FatalFault::Raft(error.to_string())))
+            StartFault::RecoveryFailed(fatal.first_fault().unwrap_or_else(|| FatalFault::Raft(error.to_string())))
         })?;
 
         let (status, leadership) = spawn_status_publisher(&raft, fatal.clone());
@@ -220,16 +220,16 @@ impl Sequencer {
     #[compiled_once]
     pub async fn propose(&self, entry: Bytes, deadline: Instant) -> Result<ProposeResult, ProposeFault> {
         let _permits = self.acquire_permits(entry.len())?;
-        let write_result = timeout_at(deadline, self.0.raft.client_write(Payload(entry))).await;
+        let write_result = timeout_at(deadline, self.0.raft.client_write(ProposalPayload(entry))).await;
         let Ok(write_result) = write_result else {
-            return Err(ProposeFault::Unknown("no response before the deadline".to_owned()));
+            return Err(ProposeFault::OutcomeUnknown("no response before the deadline".to_owned()));
         };
         match write_result {
             Ok(write_result) => {
-                let Response(response) = write_result.data;
+                let ApplyResponse(response) = write_result.data;
                 Ok(ProposeResult { id: write_result.log_id.into(), response })
             }
-            Err(RaftError::Fatal(_)) => Err(ProposeFault::Unknown(self.stop_reason())),
+            Err(RaftError::Fatal(_)) => Err(ProposeFault::OutcomeUnknown(self.stop_reason())),
             Err(RaftError::APIError(error)) => Err(to_propose_fault(error)),
         }
     }
@@ -294,8 +294,8 @@ impl Sequencer {
     }
 
     /// Watches the index of the last entry applied here.
-    pub fn watch_applied(&self) -> watch::Receiver<Option<u64>> {
-        self.0.state_machine.watch_applied()
+    pub fn watch_applied_index(&self) -> watch::Receiver<Option<u64>> {
+        self.0.state_machine.watch_applied_index()
     }
 
     /// Watches for the first disk or state machine fault, which stops the node. The caller must then shut the node
@@ -328,8 +328,8 @@ impl Sequencer {
 
     /// Syncs the committed position to disk, so that after a restart this node reapplies its applied entries without
     /// waiting for a leader. A disk fault stops the node.
-    pub async fn sync_committed_position(&self) {
-        if let Err(fault) = self.0.log.write_committed().await {
+    pub async fn persist_commit_index(&self) {
+        if let Err(fault) = self.0.log.write_commit_index().await {
             self.0.fatal_fault.raise(FatalFault::Log(fault));
         }
     }
@@ -364,7 +364,7 @@ impl Sequencer {
     /// leader, and the leader needs responses from a majority. Without this check, a node that is cut off, or that was
     /// removed while offline, would keep reporting its last leader.
     pub fn has_active_leader(&self) -> bool {
-        let silence_max = self.0.options.election_timeout_max * LEADER_LOST_AFTER_TIMEOUTS;
+        let silence_max = self.0.options.election_timeout_max * ELECTION_TIMEOUTS_UNTIL_LEADER_LOST;
         let status = self.0.status.borrow();
         match &status.leader {
             None => false,
@@ -470,7 +470,7 @@ impl Service for Sequencer {
 /// Runs `future` with a seeded random number generator. The openraft tasks that it spawns derive their randomness from
 /// `seed`.
 fn with_rng_seed<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
-    DeterministicRng::<SeamsRuntime>::scope(seed, future)
+    DeterministicRng::<TaskGroupRuntime>::scope(seed, future)
 }
 
 /// Spawns a task that publishes openraft's metrics as status and leadership updates. The task raises a fatal fault if
@@ -551,11 +551,11 @@ fn to_propose_fault(error: ClientWriteError<TypeConfig>) -> ProposeFault {
         ClientWriteError::ForwardToLeader(forward) => {
             ProposeFault::NotLeader { leader: leader_from_redirect(&forward) }
         }
-        ClientWriteError::LogEntryDiscarded(_) => {
-            ProposeFault::Unknown("this node lost leadership; another leader may have retained the entry".to_owned())
-        }
+        ClientWriteError::LogEntryDiscarded(_) => ProposeFault::OutcomeUnknown(
+            "this node lost leadership; another leader may have retained the entry".to_owned(),
+        ),
         other @ (ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_)) => {
-            ProposeFault::Unknown(other.to_string())
+            ProposeFault::OutcomeUnknown(other.to_string())
         }
     }
 }

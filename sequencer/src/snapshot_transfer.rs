@@ -201,7 +201,7 @@ struct IncomingTransfer {
 }
 
 impl IncomingTransfer {
-    fn position_response(&self) -> TransferResponse {
+    fn resume_offset_response(&self) -> TransferResponse {
         TransferResponse::ResumeAt { file: self.file_index, offset: self.offset }
     }
 }
@@ -255,7 +255,7 @@ impl SnapshotReceiver {
         let transfer_id = *manifest.digest().as_bytes();
         let mut incoming = self.incoming_transfer.lock().await;
         let own_vote = self.own_vote();
-        let applied_index = *self.state_machine.watch_applied().borrow();
+        let applied_index = *self.state_machine.watch_applied_index().borrow();
         let is_vote_stale = vote.partial_cmp(&own_vote).is_none_or(std::cmp::Ordering::is_lt);
         if is_vote_stale || applied_index >= Some(position.last_entry.index) {
             return Ok(TransferResponse::Done { vote: own_vote });
@@ -263,14 +263,14 @@ impl SnapshotReceiver {
         match &mut *incoming {
             Some(current) if current.transfer_id == transfer_id => {
                 current.vote = vote;
-                return Ok(current.position_response());
+                return Ok(current.resume_offset_response());
             }
             Some(other) if other.vote > vote => return Ok(TransferResponse::Done { vote: other.vote }),
             Some(_) | None => {}
         }
         *incoming = None;
         let copy = manifest.clone();
-        let begun = self.state_machine.call_or_stop(move |machine| machine.begin_restore(copy)).await;
+        let begun = self.state_machine.call_machine_or_stop_node(move |machine| machine.begin_restore(copy)).await;
         let sink = begun.map_err(|fault| refusal_error(STORAGE_FAILED, fault))?;
         let begun = IncomingTransfer {
             transfer_id,
@@ -281,12 +281,12 @@ impl SnapshotReceiver {
             file_index: 0,
             offset: 0,
         };
-        Ok(incoming.insert(begun).position_response())
+        Ok(incoming.insert(begun).resume_offset_response())
     }
 
     /// Waits until the snapshot pieces before `position` are written, and then locks the incoming transfer. Stops
     /// waiting after a timeout, or if too many pieces are already waiting.
-    async fn lock_at_position(
+    async fn lock_transfer_after_earlier_pieces(
         &self,
         transfer_id: [u8; 32],
         position: (u32, u64),
@@ -311,16 +311,16 @@ impl SnapshotReceiver {
         offset: u64,
         bytes: Bytes,
     ) -> Result<TransferResponse, CallError> {
-        let mut slot = self.lock_at_position(transfer_id, (file, offset)).await;
+        let mut slot = self.lock_transfer_after_earlier_pieces(transfer_id, (file, offset)).await;
         let current = slot.take_if(|current| current.transfer_id == transfer_id);
         let Some(mut incoming) = current else { return Err(refusal_error(UNKNOWN_TRANSFER, "unknown transfer")) };
         if (file, offset) != (incoming.file_index, incoming.offset) {
-            return Ok(slot.insert(incoming).position_response());
+            return Ok(slot.insert(incoming).resume_offset_response());
         }
         let file_index =
             usize::try_from(file).map_err(|_too_large| refusal_error(MALFORMED_REQUEST, "the file's number"))?;
         let Some(entry) = incoming.manifest.files().get(file_index).cloned() else {
-            return Ok(slot.insert(incoming).position_response());
+            return Ok(slot.insert(incoming).resume_offset_response());
         };
         let length = u64::try_from(bytes.len()).expect("a piece is shorter than 2^64 bytes");
         let end = offset.saturating_add(length);
@@ -335,7 +335,7 @@ impl SnapshotReceiver {
         let (mut incoming, write_result) = write_result.await;
         write_result.map_err(|fault| self.handle_storage_fault(&fault))?;
         (incoming.file_index, incoming.offset) = if end == entry.length() { (file + 1, 0) } else { (file, end) };
-        Ok(slot.insert(incoming).position_response())
+        Ok(slot.insert(incoming).resume_offset_response())
     }
 
     async fn finish_transfer(&self, transfer_id: [u8; 32], vote: Vote) -> Result<TransferResponse, CallError> {
@@ -343,13 +343,13 @@ impl SnapshotReceiver {
         let current = slot.take_if(|current| current.transfer_id == transfer_id);
         let Some(incoming) = current else { return Err(refusal_error(UNKNOWN_TRANSFER, "unknown transfer")) };
         if usize::try_from(incoming.file_index) != Ok(incoming.manifest.files().len()) {
-            return Ok(slot.insert(incoming).position_response());
+            return Ok(slot.insert(incoming).resume_offset_response());
         }
         let meta = state_machine::snapshot_meta(&incoming.applied_position)
             .ok_or_else(|| refusal_error(MALFORMED_REQUEST, "the membership"))?;
         let mut sink = incoming.sink;
         if !is_injected(InjectedBug::SnapshotReceivedUnverified) {
-            let verify = move || Priority::Background.run(|| sink.prepare()).map(|()| sink);
+            let verify = move || Priority::Background.run(|| sink.prepare_to_finish()).map(|()| sink);
             let verify_result = seams::offload(self.state_machine.compute(), verify).await;
             sink = verify_result.map_err(|fault| self.handle_storage_fault(&fault))?;
         }

@@ -19,7 +19,7 @@ use storage::{SnapshotSink, SnapshotSource, StorageFault};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::config::{LogId, Payload, RaftEntry, Response, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::config::{ApplyResponse, LogId, ProposalPayload, RaftEntry, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::encoding;
 use crate::fault::{FatalFault, FatalFaultLatch};
 use crate::log_store;
@@ -47,14 +47,14 @@ struct StateMachineInner {
     fatal_fault: FatalFaultLatch,
     apply_bytes_max: usize,
     apply_entries_max: usize,
-    piece_bytes: usize,
+    snapshot_piece_bytes: usize,
     newest_snapshot: Mutex<Option<Arc<dyn SnapshotSource>>>,
     /// Locked while a snapshot is made or installed, so that these never overlap.
     snapshot_lock: tokio::sync::Mutex<()>,
     applied_index: watch::Sender<Option<u64>>,
     snapshot_durations: Durations,
     /// The index of the last snapshot that was installed.
-    installed_index: Mutex<Option<u64>>,
+    installed_snapshot_index: Mutex<Option<u64>>,
 }
 
 impl StateMachine {
@@ -72,9 +72,9 @@ impl StateMachine {
             fatal_fault: fatal,
             apply_bytes_max: options.apply_bytes_max,
             apply_entries_max: options.apply_entries_max,
-            piece_bytes: options.snapshot_piece_bytes,
+            snapshot_piece_bytes: options.snapshot_piece_bytes,
             newest_snapshot: Mutex::new(None),
-            installed_index: Mutex::new(None),
+            installed_snapshot_index: Mutex::new(None),
             snapshot_lock: tokio::sync::Mutex::new(()),
             applied_index: watch::Sender::new(None),
             snapshot_durations: Durations::default(),
@@ -91,7 +91,7 @@ impl StateMachine {
     }
 
     /// Watches the index of the last entry applied.
-    pub(crate) fn watch_applied(&self) -> watch::Receiver<Option<u64>> {
+    pub(crate) fn watch_applied_index(&self) -> watch::Receiver<Option<u64>> {
         self.0.applied_index.subscribe()
     }
 
@@ -129,7 +129,7 @@ impl StateMachine {
     }
 
     /// Calls the state machine like [`Self::call_machine`], and stops the node if the call fails.
-    pub(crate) async fn call_or_stop<T: Send + 'static>(
+    pub(crate) async fn call_machine_or_stop_node<T: Send + 'static>(
         &self,
         call: impl FnOnce(&dyn Machine) -> Result<T, MachineFault> + Send + 'static,
     ) -> io::Result<T> {
@@ -175,7 +175,7 @@ impl StateMachine {
         let inline_result = if let [entry] = entries.as_slice() { self.0.machine.try_apply(entry) } else { Ok(None) };
         let responses = match inline_result.map_err(|fault| self.stop(fault))? {
             Some(response) => vec![response],
-            None => self.call_or_stop(move |machine| machine.apply(entries)).await?,
+            None => self.call_machine_or_stop_node(move |machine| machine.apply(entries)).await?,
         };
         if responses.len() != count {
             return Err(self.stop_with_reason(&format!("{} responses to {count} entries", responses.len())));
@@ -183,7 +183,7 @@ impl StateMachine {
         self.0.applied_index.send_replace(Some(last));
         for (response, responder) in responses.into_iter().zip(batch.responders) {
             if let Some(responder) = responder {
-                responder.send(Response(response));
+                responder.send(ApplyResponse(response));
             }
         }
         Ok(())
@@ -213,7 +213,7 @@ impl StateMachine {
     /// Returns the newest snapshot, first taking a new one if needed to cover all purged log entries. Returns `None` if
     /// there is no snapshot and nothing was purged.
     async fn usable_snapshot(&self) -> io::Result<Option<Arc<dyn SnapshotSource>>> {
-        let installed_index = *self.0.installed_index.lock();
+        let installed_index = *self.0.installed_snapshot_index.lock();
         let required_index = self.0.log.last_purged().map(|id| id.index).max(installed_index);
         let is_usable = match self.newest_snapshot() {
             Some(newest) => {
@@ -251,8 +251,8 @@ impl StateMachine {
 
     /// Restores one of this node's own snapshots, after a restart that lost changes the store had not synced.
     async fn restore_local_snapshot(&self, source: Arc<dyn SnapshotSource>) -> io::Result<Box<dyn SnapshotSink>> {
-        let piece_bytes = self.0.piece_bytes;
-        self.call_or_stop(move |machine| {
+        let piece_bytes = self.0.snapshot_piece_bytes;
+        self.call_machine_or_stop_node(move |machine| {
             let mut sink = machine.begin_restore(source.manifest().clone())?;
             source.copy_to(&mut *sink, piece_bytes)?;
             Ok(sink)
@@ -286,7 +286,7 @@ fn into_committed_entry(entry: RaftEntry) -> CommittedEntry {
     let id = EntryId::from(entry.log_id);
     let kind = match entry.payload {
         EntryPayload::Blank => EntryKind::Blank,
-        EntryPayload::Normal(Payload(bytes)) => EntryKind::Entry(bytes),
+        EntryPayload::Normal(ProposalPayload(bytes)) => EntryKind::ApplicationData(bytes),
         EntryPayload::Membership(membership) => {
             EntryKind::Membership(encoding::encode(&StoredMembership::new(Some(entry.log_id), membership)))
         }
@@ -299,7 +299,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let Some(applied) = self.call_or_stop(|machine| machine.applied_position()).await? else {
+        let Some(applied) = self.call_machine_or_stop_node(|machine| machine.applied_position()).await? else {
             return Ok((None, StoredMembership::default()));
         };
         let membership =
@@ -340,8 +340,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let _snapshot_guard = self.0.snapshot_lock.lock().await;
-        let applied_index =
-            self.call_or_stop(|machine| machine.applied_position()).await?.map(|applied| applied.last_entry.index);
+        let applied_index = self
+            .call_machine_or_stop_node(|machine| machine.applied_position())
+            .await?
+            .map(|applied| applied.last_entry.index);
         if applied_index >= meta.last_log_id.map(|id| id.index) && !is_injected(InjectedBug::OldSnapshotInstalled) {
             tracing::info!(present = ?applied_index, %meta, "snapshot skipped: this node's state is at least as new");
             return Ok(());
@@ -350,7 +352,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             SnapshotData::Received(sink) => sink,
             SnapshotData::Stored(source) => self.restore_local_snapshot(source).await?,
         };
-        let restored_position = self.call_or_stop(move |machine| machine.finish_restore(sink)).await?;
+        let restored_position = self.call_machine_or_stop_node(move |machine| machine.finish_restore(sink)).await?;
         if self::snapshot_meta(&restored_position).as_ref() != Some(meta) {
             return Err(self.stop_with_reason(&format!(
                 "restored the state at {}, but was promised {meta}",
@@ -361,7 +363,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             applied_index < Some(restored_position.last_entry.index) || is_injected(InjectedBug::OldSnapshotInstalled),
             "a snapshot never takes the state backwards"
         );
-        *self.0.installed_index.lock() = Some(restored_position.last_entry.index);
+        *self.0.installed_snapshot_index.lock() = Some(restored_position.last_entry.index);
         self.0.applied_index.send_replace(Some(restored_position.last_entry.index));
         Ok(())
     }
@@ -377,7 +379,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         if is_injected(InjectedBug::PurgeBeforeFlush)
             && let Some(older) = self.newest_snapshot()
-            && let Some(applied) = self.call_or_stop(|machine| machine.applied_position()).await?
+            && let Some(applied) = self.call_machine_or_stop_node(|machine| machine.applied_position()).await?
             && let Some(meta) = snapshot_meta(&applied)
         {
             return Ok(RaftSnapshot { meta, snapshot: SnapshotData::Stored(older) });

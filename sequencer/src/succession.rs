@@ -22,7 +22,7 @@ use crate::{NodeId, encoding};
 pub enum BootstrapFault {
     /// The node id was already used in the old cluster.
     #[error("node {0} was a member before: choose an id that was never used")]
-    NumberUsed(NodeId),
+    NodeIdAlreadyUsed(NodeId),
     /// The log is not empty.
     #[error("the log is not empty")]
     LogNotEmpty,
@@ -48,10 +48,11 @@ pub async fn bootstrap_after_restore(
 ) -> Result<AppliedPosition, BootstrapFault> {
     let used_ids = used_node_ids(restored)?;
     if used_ids.contains(&id) {
-        return Err(BootstrapFault::NumberUsed(id));
+        return Err(BootstrapFault::NodeIdAlreadyUsed(id));
     }
-    let is_log_empty =
-        log.index_bounds()?.is_none() && log.meta(MetaKey::Vote)?.is_none() && log.meta(MetaKey::Purged)?.is_none();
+    let is_log_empty = log.index_bounds()?.is_none()
+        && log.meta(MetaKey::Vote)?.is_none()
+        && log.meta(MetaKey::LastPurgedEntry)?.is_none();
     if !is_log_empty {
         return Err(BootstrapFault::LogNotEmpty);
     }
@@ -65,7 +66,7 @@ pub async fn bootstrap_after_restore(
     let vote = Vote { leader_id: LeaderId::new(last.term, id), committed: true };
     let batch = LogBatch::new()
         .purge_through(last.index)
-        .put_meta(MetaKey::Purged, encoding::encode(&log_id))
+        .put_meta(MetaKey::LastPurgedEntry, encoding::encode(&log_id))
         .put_meta(MetaKey::Vote, encoding::encode(&vote));
     let membership = single_voter_membership(id, address).ok_or(BootstrapFault::MembershipUnreadable)?;
     let membership = encoding::encode(&StoredMembership::new(Some(log_id), membership));

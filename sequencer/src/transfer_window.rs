@@ -21,7 +21,7 @@ pub(crate) const IN_FLIGHT_PIECES_MAX: usize = 32;
 pub struct TransferWindow {
     piece_bytes: usize,
     timeout: Duration,
-    bytes_max: usize,
+    bytes_in_flight_max: usize,
     bytes_in_flight: usize,
     pieces_in_flight: usize,
     /// The baseline latency: the shortest observed for a piece of at least half of `piece_bytes`.
@@ -35,7 +35,7 @@ impl TransferWindow {
         Self {
             piece_bytes,
             timeout,
-            bytes_max: piece_bytes,
+            bytes_in_flight_max: piece_bytes,
             bytes_in_flight: 0,
             pieces_in_flight: 0,
             latency_min: timeout,
@@ -44,7 +44,7 @@ impl TransferWindow {
 
     /// Whether another piece may be sent.
     pub const fn has_room(&self) -> bool {
-        self.bytes_in_flight < self.bytes_max && self.pieces_in_flight < IN_FLIGHT_PIECES_MAX
+        self.bytes_in_flight < self.bytes_in_flight_max && self.pieces_in_flight < IN_FLIGHT_PIECES_MAX
     }
 
     /// Records that a piece was sent.
@@ -58,20 +58,20 @@ impl TransferWindow {
         if bytes >= self.piece_bytes / 2 {
             // Reset the baseline latency if this was the only piece in flight, and so had no queueing delay. This lets
             // the baseline rise if the route becomes slower.
-            self.latency_min = if self.bytes_max == self.piece_bytes && self.pieces_in_flight == 0 {
+            self.latency_min = if self.bytes_in_flight_max == self.piece_bytes && self.pieces_in_flight == 0 {
                 latency
             } else {
                 latency.min(self.latency_min)
             };
         }
         let target_bytes = if latency >= self.timeout / 4 {
-            self.bytes_max / 2
+            self.bytes_in_flight_max / 2
         } else if latency > self.latency_min + self.latency_min.max(QUEUEING_DELAY_MAX) {
-            self.bytes_max.saturating_sub(bytes / 2)
+            self.bytes_in_flight_max.saturating_sub(bytes / 2)
         } else {
-            self.bytes_max + bytes
+            self.bytes_in_flight_max + bytes
         };
-        self.bytes_max = target_bytes
+        self.bytes_in_flight_max = target_bytes
             .min(self.piece_bytes.saturating_mul(IN_FLIGHT_PIECES_MAX).min(WINDOW_BYTES_MAX))
             .max(self.piece_bytes);
     }

@@ -100,7 +100,12 @@ impl SnapshotTransfers {
     /// `replicated` holds each other node's match index, and `excess` is the number of bytes by which the log exceeds
     /// its limit. No entries are retained for a snapshot smaller than `excess`, because sending a new snapshot is
     /// cheaper.
-    pub(crate) fn purge_limit(&self, through: u64, replicated: &BTreeMap<NodeId, Option<u64>>, excess: u64) -> u64 {
+    pub(crate) fn highest_purgeable_index(
+        &self,
+        through: u64,
+        replicated: &BTreeMap<NodeId, Option<u64>>,
+        excess: u64,
+    ) -> u64 {
         let mut transfers = self.lock();
         transfers.retain(|to, transfer| {
             let Some(matched) = replicated.get(to) else { return false };
@@ -130,24 +135,24 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_log_after_a_snapshot_is_retained_until_its_receiver_has_caught_up() {
         let transfers = SnapshotTransfers::default();
-        assert_eq!(transfers.purge_limit(500, &replicated_through(0), 0), 500, "no transfer is running");
+        assert_eq!(transfers.highest_purgeable_index(500, &replicated_through(0), 0), 500, "no transfer is running");
         let transfer = transfers.begin(RECEIVER, 100, 1_000);
-        assert_eq!(transfers.purge_limit(500, &replicated_through(0), 0), 100);
+        assert_eq!(transfers.highest_purgeable_index(500, &replicated_through(0), 0), 100);
         assert_eq!(
-            transfers.purge_limit(90, &replicated_through(0), 0),
+            transfers.highest_purgeable_index(90, &replicated_through(0), 0),
             90,
             "it would not have been purged further anyway"
         );
         drop(transfer);
         assert_eq!(
-            transfers.purge_limit(500, &replicated_through(0), 0),
+            transfers.highest_purgeable_index(500, &replicated_through(0), 0),
             100,
             "it has the snapshot, and nothing after it"
         );
-        assert_eq!(transfers.purge_limit(500, &replicated_through(300), 0), 300);
-        assert_eq!(transfers.purge_limit(600, &replicated_through(600), 0), 600);
+        assert_eq!(transfers.highest_purgeable_index(500, &replicated_through(300), 0), 300);
+        assert_eq!(transfers.highest_purgeable_index(600, &replicated_through(600), 0), 600);
         assert_eq!(
-            transfers.purge_limit(900, &replicated_through(600), 0),
+            transfers.highest_purgeable_index(900, &replicated_through(600), 0),
             900,
             "it had caught up: from then on it is like the others"
         );
@@ -157,21 +162,25 @@ mod tests {
     async fn no_transfer_blocks_purging_for_ever() {
         let transfers = SnapshotTransfers::default();
         let transfer = transfers.begin(RECEIVER, 100, 1_000);
-        assert_eq!(transfers.purge_limit(500, &replicated_through(0), 1_000), 100);
+        assert_eq!(transfers.highest_purgeable_index(500, &replicated_through(0), 1_000), 100);
         assert_eq!(
-            transfers.purge_limit(500, &replicated_through(0), 1_001),
+            transfers.highest_purgeable_index(500, &replicated_through(0), 1_001),
             500,
             "a new snapshot is smaller than what is held"
         );
         drop(transfer);
         tokio::time::sleep(LOG_RETENTION_GRACE_PERIOD / 2).await;
-        assert_eq!(transfers.purge_limit(500, &replicated_through(0), 0), 100);
+        assert_eq!(transfers.highest_purgeable_index(500, &replicated_through(0), 0), 100);
         tokio::time::sleep(LOG_RETENTION_GRACE_PERIOD).await;
-        assert_eq!(transfers.purge_limit(500, &replicated_through(0), 0), 500, "the receiver has gone away");
+        assert_eq!(
+            transfers.highest_purgeable_index(500, &replicated_through(0), 0),
+            500,
+            "the receiver has gone away"
+        );
 
         let _transfer = transfers.begin(RECEIVER, 100, 1_000);
         assert_eq!(
-            transfers.purge_limit(500, &BTreeMap::new(), 0),
+            transfers.highest_purgeable_index(500, &BTreeMap::new(), 0),
             500,
             "another node leads, or the receiver is no longer a member"
         );

@@ -23,7 +23,7 @@ pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Each node's latest response to a validator's announcements. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct AnnounceStatus {
-    responses: Arc<Mutex<BTreeMap<Address, AnnounceResult>>>,
+    last_response_by_node: Arc<Mutex<BTreeMap<Address, AnnounceResult>>>,
 }
 
 /// The result of an announcement: `Ok` if the node uses the validator, and otherwise the reason why it does not.
@@ -35,20 +35,20 @@ impl AnnounceStatus {
     #[must_use]
     pub fn for_nodes(nodes: &[Address]) -> Self {
         let no_response = |node: &Address| (node.clone(), Err("has not responded yet".to_owned()));
-        Self { responses: Arc::new(Mutex::new(nodes.iter().map(no_response).collect())) }
+        Self { last_response_by_node: Arc::new(Mutex::new(nodes.iter().map(no_response).collect())) }
     }
 
     /// Stores a node's response. Returns whether it differs from that node's previous response.
     fn record(&self, node: &Address, response: &AnnounceResult) -> bool {
-        self.responses.lock().insert(node.clone(), response.clone()).as_ref() != Some(response)
+        self.last_response_by_node.lock().insert(node.clone(), response.clone()).as_ref() != Some(response)
     }
 
     /// Checks that at least one node uses the validator.
     ///
     /// # Errors
     /// No node uses the validator. The error gives the reason, as a message for the operator.
-    pub fn check_in_use(&self) -> Result<(), String> {
-        let responses = self.responses.lock();
+    pub fn check_accepted_by_any_node(&self) -> Result<(), String> {
+        let responses = self.last_response_by_node.lock();
         if responses.values().any(Result::is_ok) {
             return Ok(());
         }

@@ -19,11 +19,11 @@ use seams::Compute;
 /// The minimum number of transactions in each parallel validation job. Batch signature verification uses Pippenger's
 /// method above about a hundred signatures. Compared with a batch of 128, each signature takes 25% longer in a batch of
 /// 64, and 10% less in a batch of 1,024.
-const SLICE_TRANSACTIONS_MIN: usize = 128;
+const TRANSACTIONS_PER_SLICE_MIN: usize = 128;
 
 /// The maximum number of parallel validation jobs per bundle. This keeps 16 cores busy, and still gives each job of a
 /// full bundle (4,096 transactions) enough signatures for efficient batch verification.
-const SLICES_MAX: usize = 16;
+const SLICES_PER_BUNDLE_MAX: usize = 16;
 
 /// The maximum size of a bundle that is validated inline, because verifying a few signatures costs no more than
 /// switching threads. Inline validation runs on the async runtime, so it must never wait for parallel jobs.
@@ -118,7 +118,7 @@ pub fn validate_in_slices(
 /// Returns the number of transactions to validate in each parallel job. The number of jobs is a power of two, so that
 /// they divide evenly among cores.
 fn transactions_per_slice(transactions: usize) -> usize {
-    let slices = (1 << (transactions / SLICE_TRANSACTIONS_MIN).max(1).ilog2()).min(SLICES_MAX);
+    let slices = (1 << (transactions / TRANSACTIONS_PER_SLICE_MIN).max(1).ilog2()).min(SLICES_PER_BUNDLE_MAX);
     transactions.div_ceil(slices).max(1)
 }
 

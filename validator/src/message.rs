@@ -23,16 +23,16 @@ use seams::Address;
 use seams::saturating;
 
 /// The default version byte of the messages in this module.
-const VERSION: u8 = 1;
+const DEFAULT_FORMAT_VERSION: u8 = 1;
 
 /// The version byte of a request that is prefixed with its ledger's identity.
-const VERSION_WITH_LEDGER: u8 = 2;
+const FORMAT_VERSION_WITH_LEDGER_ID: u8 = 2;
 /// Length in bytes of a request's ledger prefix: the version byte and the ledger's identity.
 const LEDGER_PREFIX_BYTES: usize = 35;
 
 /// The version byte of a request whose bundle uses signing policies. It makes older validators refuse the request,
 /// instead of wrongly rejecting its transactions as malformed.
-const VERSION_WITH_POLICIES: u8 = 3;
+const FORMAT_VERSION_WITH_POLICIES: u8 = 3;
 
 /// The length of a request's header (version byte and epoch), in bytes.
 const REQUEST_HEADER_BYTES: usize = 9;
@@ -46,7 +46,7 @@ pub const REFUSED_OVERLOADED: u16 = 1;
 /// The refusal code for a message or bundle that cannot be decoded.
 pub const REFUSED_MALFORMED: u16 = 2;
 /// The refusal code for a method that validators do not serve.
-pub const REFUSED_METHOD: u16 = 3;
+pub const REFUSED_UNSUPPORTED_METHOD: u16 = 3;
 /// The refusal code for an announcement that has an invalid signature, is for another ledger, is stale, or exceeds the
 /// pool's limits on keys or instances.
 pub const REFUSED_ANNOUNCEMENT: u16 = 4;
@@ -60,10 +60,10 @@ pub enum MessageFault {
     #[error("the message is empty")]
     Empty,
     /// The message has an unsupported version.
-    #[error("the message has version {0}, but this binary supports version {VERSION}")]
+    #[error("the message has version {0}, but this binary supports version {DEFAULT_FORMAT_VERSION}")]
     UnsupportedVersion(u8),
     /// The message body is invalid.
-    #[error("not a message of version {VERSION}: {0}")]
+    #[error("not a message of version {DEFAULT_FORMAT_VERSION}: {0}")]
     Malformed(#[source] io::Error),
 }
 
@@ -82,7 +82,7 @@ impl ValidateRequest {
     /// Encodes the message.
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(REQUEST_HEADER_BYTES + self.bundle.len());
-        bytes.put_u8(if self.uses_policies { VERSION_WITH_POLICIES } else { VERSION });
+        bytes.put_u8(if self.uses_policies { FORMAT_VERSION_WITH_POLICIES } else { DEFAULT_FORMAT_VERSION });
         bytes.put_u64_le(self.epoch);
         bytes.put_slice(&self.bundle);
         bytes.freeze()
@@ -98,7 +98,7 @@ impl ValidateRequest {
     /// Returns whether an encoded request is addressed to a ledger other than `identity`.
     #[must_use]
     pub fn is_for_other_ledger(body: &[u8], identity: &LedgerIdentity) -> bool {
-        body.first() == Some(&VERSION_WITH_LEDGER)
+        body.first() == Some(&FORMAT_VERSION_WITH_LEDGER_ID)
             && body.len() > LEDGER_PREFIX_BYTES
             && !body.starts_with(&ledger_prefix(identity))
     }
@@ -108,9 +108,9 @@ impl ValidateRequest {
     /// # Errors
     /// The message has another version or is too short.
     pub fn decode(body: &Bytes) -> Result<Self, MessageFault> {
-        let names_ledger = body.first() == Some(&VERSION_WITH_LEDGER) && body.len() > LEDGER_PREFIX_BYTES;
+        let names_ledger = body.first() == Some(&FORMAT_VERSION_WITH_LEDGER_ID) && body.len() > LEDGER_PREFIX_BYTES;
         let body = &body.slice(if names_ledger { LEDGER_PREFIX_BYTES } else { 0 }..);
-        let uses_policies = body.first() == Some(&VERSION_WITH_POLICIES);
+        let uses_policies = body.first() == Some(&FORMAT_VERSION_WITH_POLICIES);
         let mut header = if uses_policies { &body[1..] } else { strip_version(body)? };
         let epoch = u64::deserialize(&mut header).map_err(MessageFault::Malformed)?;
         Ok(Self { epoch, bundle: body.slice(REQUEST_HEADER_BYTES..), uses_policies })
@@ -287,18 +287,18 @@ impl Announcement {
 }
 
 fn encode_with_version<T: BorshSerialize>(value: &T) -> Bytes {
-    let mut bytes = vec![VERSION];
+    let mut bytes = vec![DEFAULT_FORMAT_VERSION];
     bytes.extend_from_slice(&canonical_bytes(value));
     bytes.into()
 }
 
 fn ledger_prefix(identity: &LedgerIdentity) -> Vec<u8> {
-    canonical_bytes(&(VERSION_WITH_LEDGER, identity.cluster, identity.group))
+    canonical_bytes(&(FORMAT_VERSION_WITH_LEDGER_ID, identity.cluster, identity.group))
 }
 
 fn strip_version(body: &[u8]) -> Result<&[u8], MessageFault> {
     match body.split_first() {
-        Some((&VERSION, rest)) => Ok(rest),
+        Some((&DEFAULT_FORMAT_VERSION, rest)) => Ok(rest),
         Some((version, _)) => Err(MessageFault::UnsupportedVersion(*version)),
         None => Err(MessageFault::Empty),
     }

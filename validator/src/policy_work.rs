@@ -13,16 +13,16 @@ use ledger::{ClusterId, LogTime};
 
 /// The cost of validating one Ed25519 key, expressed in bytes of ordinary transactions. It is about the size of a
 /// payment, which has one signature.
-const ED25519_WEIGHT_BYTES: usize = 400;
+const ED25519_VALIDATION_COST: usize = 400;
 /// The cost of validating one P-256 key, expressed in bytes of ordinary transactions. P-256 costs more than Ed25519,
 /// because its signatures cannot be verified in batches.
-const P256_WEIGHT_BYTES: usize = 4 * ED25519_WEIGHT_BYTES;
+const P256_VALIDATION_COST: usize = 4 * ED25519_VALIDATION_COST;
 
 /// The work that signing policies add to validation, expressed in bytes of ordinary transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PolicyWork(usize);
+pub struct PolicyValidationCost(usize);
 
-impl PolicyWork {
+impl PolicyValidationCost {
     /// No extra work, because no transaction uses signing policies (format 2).
     pub const NONE: Self = Self(0);
 
@@ -44,7 +44,7 @@ impl PolicyWork {
     /// Returns the extra work in equivalent bytes, which is added to the transactions' size to estimate their
     /// validation cost.
     #[must_use]
-    pub const fn bytes(self) -> usize {
+    pub const fn equivalent_transaction_bytes(self) -> usize {
         self.0
     }
 
@@ -54,14 +54,15 @@ impl PolicyWork {
             .signatures_to_verify()
             .map(|(_, claim)| claim.key)
             .chain(new_policy.into_iter().flat_map(|it| it.keys()));
-        let weight = |key| if matches!(key, PublicKey::Ed25519(_)) { ED25519_WEIGHT_BYTES } else { P256_WEIGHT_BYTES };
+        let weight =
+            |key| if matches!(key, PublicKey::Ed25519(_)) { ED25519_VALIDATION_COST } else { P256_VALIDATION_COST };
         // Return at least 1, because 0 means that no signing policy is used. A transaction that completes a key
         // recovery uses a policy, but has no keys to verify.
         Self(keys.map(weight).sum::<usize>().max(1))
     }
 }
 
-impl Add for PolicyWork {
+impl Add for PolicyValidationCost {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
@@ -69,7 +70,7 @@ impl Add for PolicyWork {
     }
 }
 
-impl Sum for PolicyWork {
+impl Sum for PolicyValidationCost {
     fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
         parts.fold(Self::NONE, Add::add)
     }

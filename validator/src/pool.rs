@@ -48,7 +48,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use crate::announce::ANNOUNCE_INTERVAL;
 use crate::check::{BundleVerdicts, INLINE_BUNDLE_BYTES_MAX, validate_bundle};
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault, REFUSED_ANNOUNCEMENT, REFUSED_MALFORMED};
-use crate::policy_work::PolicyWork;
+use crate::policy_work::PolicyValidationCost;
 use call::{CallFault, EncodedRequest, VerifiedReply};
 use roster::{Probe, ValidatorInstance, ValidatorRoster, wrong_validator_message};
 use round::CertificationRound;
@@ -62,9 +62,9 @@ const REMOTE_VALIDATION_INTERVAL_MAX: Duration = Duration::from_millis(100);
 pub struct PoolOptions {
     /// Addresses of validators that do not announce themselves, one validator each. Their keys are learned from their
     /// responses.
-    pub addresses: Vec<Address>,
+    pub static_validator_addresses: Vec<Address>,
     /// The maximum number of bundles in flight to one validator instance.
-    pub in_flight_max: usize,
+    pub in_flight_bundles_per_instance_max: usize,
     /// Time without a response after which a call counts as failed.
     pub call_timeout: Duration,
     /// The timeout for obtaining all of a bundle's required certificates.
@@ -75,32 +75,32 @@ pub struct PoolOptions {
     /// latencies are known. If all validators are slow, the wait can be up to three times as long.
     pub hedge_delay_max: Duration,
     /// How long a validator receives no bundles after its first failure. The period doubles with each further failure.
-    pub probation_min: Duration,
+    pub probation_period_min: Duration,
     /// The maximum time for which a failed validator receives no bundles before it is probed again.
-    pub probation_max: Duration,
+    pub probation_period_max: Duration,
     /// Time after which an announcement expires.
     pub announcement_lease: Duration,
     /// The maximum size of a bundle that the node validates itself instead of calling a validator. This applies only if
     /// a validator was sent a bundle within the last 100 ms, or all validators are in other regions.
     pub local_validation_bytes_max: usize,
     /// The limits for bundles.
-    pub limits: Limits,
+    pub bundle_limits: Limits,
 }
 
 impl Default for PoolOptions {
     fn default() -> Self {
         Self {
-            addresses: Vec::new(),
-            in_flight_max: 8,
+            static_validator_addresses: Vec::new(),
+            in_flight_bundles_per_instance_max: 8,
             call_timeout: Duration::from_secs(3),
             certify_timeout: Duration::from_secs(10),
             hedge_delay_min: Duration::from_millis(20),
             hedge_delay_max: Duration::from_millis(500),
-            probation_min: Duration::from_millis(250),
-            probation_max: Duration::from_secs(30),
+            probation_period_min: Duration::from_millis(250),
+            probation_period_max: Duration::from_secs(30),
             announcement_lease: ANNOUNCE_INTERVAL.saturating_mul(5),
             local_validation_bytes_max: 0,
-            limits: Limits::V1,
+            bundle_limits: Limits::V1,
         }
     }
 }
@@ -175,11 +175,11 @@ pub struct PoolMetrics {
     /// The number of bundles that could not be certified.
     pub uncertified_bundle_count: u64,
     /// The number of bundles that this node validated itself because too few validators were usable.
-    pub fallback_bundle_count: u64,
+    pub local_fallback_bundle_count: u64,
     /// The number of bundles certified with the help of standby validators.
-    pub standby_bundle_count: u64,
+    pub standby_certified_bundle_count: u64,
     /// The number of hedged requests, which send a bundle to an additional validator because another is slow.
-    pub hedge_count: u64,
+    pub hedged_request_count: u64,
     /// Failed calls: the validator was unreachable, timed out, or sent an invalid response.
     pub failure_count: u64,
     /// Calls refused by an overloaded validator.
@@ -221,11 +221,11 @@ pub struct ValidatorStatus {
     /// Whether the pool can currently use the instance.
     pub state: ValidatorState,
     /// Number of bundles in flight to the instance.
-    pub in_flight_count: usize,
+    pub in_flight_bundle_count: usize,
     /// The 95th percentile of the instance's recent latencies. `None` before the first response.
     pub latency_p95: Option<Duration>,
     /// Number of bundles that the instance has certified.
-    pub certified_count: u64,
+    pub certified_bundle_count: u64,
     /// Number of failed calls.
     pub failure_count: u64,
     /// Number of calls that the instance refused because it was overloaded.
@@ -249,7 +249,7 @@ struct PoolInner {
     /// Wakes pending certifications when a validator becomes usable or has free capacity.
     roster_changed: Notify,
     /// The time and epoch at which a bundle was last sent to the validators instead of being validated locally.
-    last_remote_validation: Mutex<Option<(Instant, u64)>>,
+    last_remote_validation_time_and_epoch: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Debug for ValidatorPool {
@@ -282,7 +282,7 @@ impl ValidatorPool {
             entropy,
             roster,
             roster_changed,
-            last_remote_validation: Mutex::default(),
+            last_remote_validation_time_and_epoch: Mutex::default(),
         });
         // Detach the maintenance task, which exits when the pool is dropped.
         drop(tasks::spawn(run_maintenance(Arc::downgrade(&inner))));
@@ -301,11 +301,11 @@ impl ValidatorPool {
         &self,
         bundle: Bytes,
         layout: Arc<BundleLayout>,
-        work: PolicyWork,
+        work: PolicyValidationCost,
         set: &ValidatorSet,
     ) -> Result<CertifiedBundle, PoolFault> {
         self.update_validator_set(set);
-        let weight = bundle_size(&bundle).saturating_add(work.bytes());
+        let weight = bundle_size_bytes(&bundle).saturating_add(work.equivalent_transaction_bytes());
         let result = if self.inner.should_validate_locally(weight, set) {
             Ok(self.certify_locally(bundle, layout, weight, set.epoch).await)
         } else {
@@ -357,7 +357,7 @@ impl ValidatorPool {
         let (mut roster, now) = (self.inner.roster(), Instant::now());
         let supply = roster.certificate_availability(set);
         roster.expedite_probes(supply, now);
-        let idle = roster.due_idle_checks(set, supply, now);
+        let idle = roster.take_idle_instances_to_probe(set, supply, now);
         drop(roster);
         for instance in idle {
             drop(tasks::spawn(measure_round_trip(Arc::clone(&self.inner), instance)));
@@ -367,8 +367,8 @@ impl ValidatorPool {
 
     /// The addresses of the validators that are known not to support signing policies.
     #[must_use]
-    pub fn outdated_addresses(&self, set: &ValidatorSet) -> Vec<Address> {
-        self.inner.roster().outdated_addresses(set)
+    pub fn outdated_validator_addresses(&self, set: &ValidatorSet) -> Vec<Address> {
+        self.inner.roster().outdated_validator_addresses(set)
     }
 
     /// Whether ordinary bundles can be certified, but too few validators support signing policies.
@@ -430,13 +430,14 @@ impl PoolInner {
     /// Returns whether this node should validate the bundle itself. If not, records that a bundle is being sent to the
     /// validators now.
     fn should_validate_locally(&self, weight: usize, set: &ValidatorSet) -> bool {
-        let mut last_round = self.last_remote_validation.lock();
+        let mut last_round = self.last_remote_validation_time_and_epoch.lock();
         let is_local = weight <= self.options.local_validation_bytes_max
             && set.required <= 1
             && set.keys.contains(&self.local_key.party())
             && last_round.is_some_and(|(started_at, epoch)| {
                 epoch == set.epoch
-                    && (started_at.elapsed() < REMOTE_VALIDATION_INTERVAL_MAX || self.roster().are_all_distant(set))
+                    && (started_at.elapsed() < REMOTE_VALIDATION_INTERVAL_MAX
+                        || self.roster().are_all_in_other_regions(set))
             });
         if !is_local {
             *last_round = Some((Instant::now(), set.epoch));
@@ -445,7 +446,7 @@ impl PoolInner {
     }
 
     fn validate(&self, bundle: &[u8], layout: &BundleLayout, compute: &dyn Compute) -> BundleVerdicts {
-        let limits = &self.options.limits;
+        let limits = &self.options.bundle_limits;
         let bundle = bundle::unpack(bundle, limits).expect("a bundle whose layout was read can be unpacked");
         validate_bundle(&bundle, layout, &self.identity, limits, compute)
     }
@@ -466,7 +467,7 @@ impl PoolInner {
             }
             Err(CallFault::Failed(reason)) => roster.record_failure(&self.options, instance, now, reason, random),
             Err(CallFault::PoliciesUnsupported) => roster.mark_outdated(instance, now),
-            Err(CallFault::OtherValidator(other)) => {
+            Err(CallFault::WrongValidatorResponded(other)) => {
                 roster.record_failure(&self.options, instance, now, &wrong_validator_message(other), random);
             }
             Err(CallFault::InvalidReply(reason)) => roster.mark_faulty(&instance.validator, reason),
@@ -477,7 +478,7 @@ impl PoolInner {
 }
 
 /// Returns the larger of a bundle's compressed and uncompressed sizes, in bytes.
-fn bundle_size(bundle: &[u8]) -> usize {
+fn bundle_size_bytes(bundle: &[u8]) -> usize {
     bundle.len().max(bundle::unpacked_bytes(bundle))
 }
 
@@ -505,18 +506,18 @@ async fn run_maintenance(pool: Weak<PoolInner>) {
     loop {
         ticks.tick().await;
         let Some(inner) = pool.upgrade() else { return };
-        let probes = inner.roster().due_probes(Instant::now());
+        let probes = inner.roster().take_due_probes(Instant::now());
         for probe in probes {
             // Detach the probe task, because it records its own result in the pool.
             drop(tasks::spawn(run_probe(Arc::clone(&inner), probe)));
         }
-        let instances = inner.roster().due_measurements(Instant::now());
+        let instances = inner.roster().take_due_rtt_measurements(Instant::now());
         for instance in instances {
             drop(tasks::spawn(measure_round_trip(Arc::clone(&inner), instance)));
         }
-        let outdated_instances = inner.roster().due_upgrade_checks(Instant::now());
+        let outdated_instances = inner.roster().take_due_upgrade_checks(Instant::now());
         for instance in outdated_instances {
-            drop(tasks::spawn(check_upgrade(Arc::clone(&inner), instance)));
+            drop(tasks::spawn(probe_policy_support(Arc::clone(&inner), instance)));
         }
     }
 }
@@ -525,7 +526,7 @@ async fn run_maintenance(pool: Weak<PoolInner>) {
 /// instance, which gets no other bundles.
 async fn measure_round_trip(inner: Arc<PoolInner>, instance: ValidatorInstance) {
     let (epoch, started_at) = (inner.roster().epoch(), Instant::now());
-    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, false));
+    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.bundle_limits, false));
     match call::send(&inner, &instance.address, &request, Some(instance.validator)).await {
         Ok(_) => inner.roster().record_round_trip(&instance, started_at.elapsed()),
         Err(CallFault::Busy(_)) => {}
@@ -535,9 +536,9 @@ async fn measure_round_trip(inner: Arc<PoolInner>, instance: ValidatorInstance) 
 
 /// Checks whether an outdated validator instance now supports signing policies, by sending an empty bundle in a request
 /// format that only upgraded validators accept.
-async fn check_upgrade(inner: Arc<PoolInner>, instance: ValidatorInstance) {
+async fn probe_policy_support(inner: Arc<PoolInner>, instance: ValidatorInstance) {
     let epoch = inner.roster().epoch();
-    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, true));
+    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.bundle_limits, true));
     if call::send(&inner, &instance.address, &request, Some(instance.validator)).await.is_ok() {
         inner.roster().mark_upgraded(&instance);
         inner.roster_changed.notify_waiters();
@@ -547,7 +548,7 @@ async fn check_upgrade(inner: Arc<PoolInner>, instance: ValidatorInstance) {
 /// Probes a validator with an empty bundle, and records the result.
 async fn run_probe(inner: Arc<PoolInner>, probe: Probe) {
     let epoch = inner.roster().epoch();
-    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, false));
+    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.bundle_limits, false));
     let result = call::send(&inner, &probe.address, &request, probe.validator).await;
     let (now, random) = (Instant::now(), inner.random_u64());
     let mut roster = inner.roster();

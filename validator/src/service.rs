@@ -21,7 +21,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::check::{BundleVerdicts, INLINE_BUNDLE_BYTES_MAX, validate_bundle};
 use crate::message::{
-    REFUSED_MALFORMED, REFUSED_METHOD, REFUSED_OTHER_LEDGER, REFUSED_OVERLOADED, ValidateReply, ValidateRequest,
+    REFUSED_MALFORMED, REFUSED_OTHER_LEDGER, REFUSED_OVERLOADED, REFUSED_UNSUPPORTED_METHOD, ValidateReply,
+    ValidateRequest,
 };
 
 /// Limits of a validator.
@@ -34,7 +35,7 @@ pub struct ServiceOptions {
     pub retry_after: Duration,
     /// An artificial delay per transaction, for benchmarks of work distribution. Responses are delayed one bundle at a
     /// time, to simulate a single core. Zero in production.
-    pub wait_per_transaction: Duration,
+    pub simulated_delay_per_transaction: Duration,
 }
 
 impl Default for ServiceOptions {
@@ -42,7 +43,7 @@ impl Default for ServiceOptions {
         Self {
             concurrent_bundles_max: 16,
             retry_after: Duration::from_millis(20),
-            wait_per_transaction: Duration::ZERO,
+            simulated_delay_per_transaction: Duration::ZERO,
         }
     }
 }
@@ -57,7 +58,7 @@ pub struct ValidatorServiceMetrics {
     /// Number of rejected transactions in the certified bundles.
     pub rejected_transaction_count: u64,
     /// The number of bundles that are currently being validated.
-    pub in_flight_count: u64,
+    pub in_flight_bundle_count: u64,
     /// Requests refused because the concurrency limit was reached.
     pub refusal_count: u64,
     /// The number of requests refused because they could not be decoded or were for another ledger.
@@ -74,18 +75,18 @@ struct ServiceInner {
     options: ServiceOptions,
     identity: LedgerIdentity,
     limits: Limits,
-    key: SigningKey,
+    signing_key: SigningKey,
     compute: Arc<dyn Compute>,
     permits: Arc<Semaphore>,
     /// Held while a response is artificially delayed, so that the delays do not overlap.
-    delay_lock: tokio::sync::Mutex<()>,
+    simulated_delay_lock: tokio::sync::Mutex<()>,
     metrics: Mutex<ValidatorServiceMetrics>,
     validation_durations: Durations,
 }
 
 impl Debug for ValidatorService {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "ValidatorService({})", self.inner.key.party())
+        write!(formatter, "ValidatorService({})", self.inner.signing_key.party())
     }
 }
 
@@ -106,10 +107,10 @@ impl ValidatorService {
             options,
             identity,
             limits,
-            key,
+            signing_key: key,
             compute,
             permits,
-            delay_lock,
+            simulated_delay_lock: delay_lock,
             metrics,
             validation_durations: check_times,
         };
@@ -120,7 +121,7 @@ impl ValidatorService {
     pub fn metrics(&self) -> ValidatorServiceMetrics {
         let permits_taken =
             self.inner.options.concurrent_bundles_max.saturating_sub(self.inner.permits.available_permits());
-        ValidatorServiceMetrics { in_flight_count: saturating::to_u64(permits_taken), ..*self.inner.metrics() }
+        ValidatorServiceMetrics { in_flight_bundle_count: saturating::to_u64(permits_taken), ..*self.inner.metrics() }
     }
 
     /// Returns the distribution of the time taken to validate a bundle.
@@ -144,7 +145,7 @@ impl ValidatorService {
         };
         let job = Arc::clone(&inner);
         let span = Span::child("check", SpanKind::Internal, &Parent::current());
-        span.set("seriatim.validator", || inner.key.party().to_string());
+        span.set("seriatim.validator", || inner.signing_key.party().to_string());
         if ValidateRequest::is_for_other_ledger(&body, &inner.identity) {
             let message =
                 "this validator is configured for another ledger: correct its --cluster, or the node's --validators";
@@ -178,9 +179,9 @@ impl ValidatorService {
 
 impl ServiceInner {
     async fn delay_response(&self, transactions: u32) {
-        let wait = self.options.wait_per_transaction;
+        let wait = self.options.simulated_delay_per_transaction;
         if !wait.is_zero() {
-            let _delay_guard = self.delay_lock.lock().await;
+            let _delay_guard = self.simulated_delay_lock.lock().await;
             sleep(wait * transactions).await;
         }
     }
@@ -206,7 +207,7 @@ impl ServiceInner {
     fn build_reply(&self, layout: &BundleLayout, verdicts: &BundleVerdicts, epoch: u64) -> ValidateReply {
         let with_u32_index = |(index, reason)| (u32::try_from(index).expect("the limits keep bundles small"), reason);
         ValidateReply {
-            certificate: verdicts.certify(layout.digest(), epoch, &self.key),
+            certificate: verdicts.certify(layout.digest(), epoch, &self.signing_key),
             rejections: verdicts.rejections().into_iter().map(with_u32_index).collect(),
         }
     }
@@ -227,7 +228,7 @@ impl Service for ValidatorService {
         async move {
             if method != Method::Validate {
                 let message = format!("a validator does not support {method:?}");
-                return Err(CallError::Refused { code: REFUSED_METHOD, message, retry_after: None });
+                return Err(CallError::Refused { code: REFUSED_UNSUPPORTED_METHOD, message, retry_after: None });
             }
             service.validate(body).await
         }

@@ -123,7 +123,7 @@ impl Links {
 
     fn site_of(&self, end: LinkEnd) -> usize {
         match end {
-            LinkEnd::Node(slot) | LinkEnd::Validator(slot) => self.topology().site_for_index(slot),
+            LinkEnd::Node(slot) | LinkEnd::Validator(slot) => self.topology().site_for_process(slot),
             LinkEnd::Clients | LinkEnd::Prover => 0,
         }
     }
@@ -336,8 +336,10 @@ impl Links {
             let delay = Duration::from_millis(delay_ms + self.rng.between(0..=jitter_ms))
                 + retransmission
                 + properties().draw_delay(&self.rng);
-            last_arrival =
-                last_arrival.max(self.sites.transmit(self.site_of(from), self.site_of(to), count).await + delay);
+            last_arrival = last_arrival.max(
+                self.sites.schedule_arrival_with_backpressure(self.site_of(from), self.site_of(to), count).await
+                    + delay,
+            );
             let chunk = Bytes::copy_from_slice(buffer.get(..count).unwrap_or_default());
             if in_flight.send((last_arrival, chunk)).await.is_err() {
                 return;

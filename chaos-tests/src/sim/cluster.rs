@@ -385,7 +385,7 @@ impl SimCluster {
     }
 
     fn pruned_until(&self) -> LogTime {
-        let until = self.replicas().iter().map(|(_, replica)| replica.state().pruned_until_time()).max();
+        let until = self.replicas().iter().map(|(_, replica)| replica.state().pruned_transaction_expiry_max()).max();
         until.unwrap_or(LogTime::ZERO)
     }
 

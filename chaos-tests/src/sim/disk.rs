@@ -2,7 +2,7 @@
 //! later writes.
 //!
 //! A [`SimDisk`] outlives its node's process. Opening it returns engines that are valid until the next power cut, after
-//! which they return [`StorageFault::Stopped`].
+//! which they return [`StorageFault::EngineClosed`].
 
 mod log;
 mod kv;
@@ -188,7 +188,7 @@ impl DiskConditions {
             if before == Some(1) {
                 self.world.count_fault(&format!("failure of {disk}"));
             }
-            return Err(StorageFault::Stopped);
+            return Err(StorageFault::EngineClosed);
         }
         let Some(full) = &mut conditions.disk_full_fault else { return Ok(()) };
         let was_hit = std::mem::replace(&mut full.has_failed_write, true);

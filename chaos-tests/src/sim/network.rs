@@ -194,9 +194,9 @@ impl SimNetwork {
             state
                 .site_links
                 .topology()
-                .site_for_index(state.site_addresses.iter().position(|it| it == address).unwrap_or(0))
+                .site_for_process(state.site_addresses.iter().position(|it| it == address).unwrap_or(0))
         };
-        state.site_links.enqueue(site(from), site(to), bytes)
+        state.site_links.schedule_arrival(site(from), site(to), bytes)
     }
 
     /// Sets the network's latency and fault rates. Returns false if they are unchanged.
@@ -320,7 +320,7 @@ impl SimNetwork {
         let shaped = |direction| self.shaped_flow([&call.from, &call.to], call.class, direction);
         let on_progress = || {
             if call.class != TrafficClass::Control {
-                call.progress.record();
+                call.progress.record_progress();
             }
             !response_sender.is_closed()
         };

@@ -75,7 +75,7 @@ impl Observations {
         let mut seen = 0;
         while !self.ignored_nodes.lock().contains(&id) {
             let newest = heads.borrow_and_update().batch;
-            let incarnation = replica.state().registry().map(|it| *it.incarnation.as_bytes()).unwrap_or_default();
+            let incarnation = replica.state().disk_registry().map(|it| *it.incarnation.as_bytes()).unwrap_or_default();
             for number in seen + 1..=newest {
                 match replica.state().batch(number) {
                     // Stop following a replica after its first mismatch, because all of its later batches would differ
@@ -113,7 +113,10 @@ impl Observations {
         let Some(model) = replay.governance.as_mut().filter(|it| it.has_governors() || signed.is_some()) else {
             return;
         };
-        let Some(applied) = state.position().and_then(|position| AppliedPosition::decode(&position)) else { return };
+        let Some(applied) = state.applied_raft_position().and_then(|position| AppliedPosition::decode(&position))
+        else {
+            return;
+        };
         let (configuration, members) = (state.configuration(), applied.members().unwrap_or_default());
         self.world.count_checks(Property::Governors, 1);
         let checked = model

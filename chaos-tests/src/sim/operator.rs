@@ -158,6 +158,7 @@ impl Operator {
 
 /// Whether a member has applied a node's registration and its removal.
 fn has_applied_removal(member: &Replica, id: NodeId) -> bool {
-    let members = member.state().position().and_then(|position| AppliedPosition::decode(&position)?.members());
+    let members =
+        member.state().applied_raft_position().and_then(|position| AppliedPosition::decode(&position)?.members());
     member.state().configuration().nodes.contains_key(&id) && members.is_some_and(|it| it.address(id).is_none())
 }

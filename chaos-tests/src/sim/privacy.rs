@@ -227,7 +227,7 @@ impl Outsider {
     /// Draws the read credentials for a request: none, the outsider's own, or its own plus one that it has forged for
     /// `victim`.
     fn draw_credentials(&self, victim: Party) -> Option<Vec<Bytes>> {
-        let registry = self.cluster.replicas().first()?.1.state().registry()?;
+        let registry = self.cluster.replicas().first()?.1.state().disk_registry()?;
         let valid_until =
             LogTime::from_unix_millis(NodeClock::exact(&self.world).unix_millis() + CREDENTIAL_VALIDITY_MS);
         let credential = |party| {

@@ -139,7 +139,7 @@ impl Provers {
         let setup = machine.setup.lock().clone();
         let dependencies = AttesterDependencies {
             // Connect to the spare nodes too, because they may later replace current members.
-            nodes: cluster.all_nodes().into_iter().map(node).collect(),
+            named_node_clients: cluster.all_nodes().into_iter().map(node).collect(),
             clock: machine.clock.clone(),
             entropy: Arc::new(world.fork()),
             checks_synchronously: true,
@@ -253,7 +253,7 @@ impl Provers {
                 world.record_violation(Property::Attestations, message);
             }
             let Some(mut metrics) = machine.metrics() else { continue };
-            if metrics.faulty_nodes.remove(COMPROMISED_NODE_NAME).is_some() {
+            if metrics.faults_by_node_address.remove(COMPROMISED_NODE_NAME).is_some() {
                 world.tally("a prover names the node that spoils signatures");
             }
             if let Some(stuck) = metrics.stuck_reason {
@@ -262,9 +262,11 @@ impl Provers {
                     format!("{} makes no progress: {stuck}", machine.address),
                 );
             }
-            if !metrics.faulty_nodes.is_empty() {
-                let message =
-                    format!("{} blames nodes that told the truth: {:?}", machine.address, metrics.faulty_nodes);
+            if !metrics.faults_by_node_address.is_empty() {
+                let message = format!(
+                    "{} blames nodes that told the truth: {:?}",
+                    machine.address, metrics.faults_by_node_address
+                );
                 world.record_violation(Property::Attestations, message);
             }
         }

@@ -453,7 +453,7 @@ pub(super) fn draw_cluster_options(world: &Simulation, options: &SimulationOptio
         flush_size: FlushThresholds {
             row_count: saturating::to_usize(world.between(100..=5_000)),
             bytes: usize::MAX,
-            entry_count: usize::MAX,
+            log_entry_count: usize::MAX,
         },
         heartbeat: Duration::from_millis(world.between(30..=80)),
         rtt_max: None,

@@ -160,7 +160,7 @@ impl RunningDriver for SimDriver {
             }
             let builder = Ledger::builder(CLUSTER_NAME).timeout(CALL_TIMEOUT);
             let ledger = builder.client(move |client| environment.configure(client, host)).connect().await?;
-            driver.get_or_init(|| Driver::connected(ledger));
+            driver.get_or_init(|| Driver::with_ledger(ledger));
             Ok(Value::Null)
         });
         call.map(|joined| joined.map_err(|_aborted| NoResponse::Exited)).boxed()

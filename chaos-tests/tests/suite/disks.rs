@@ -44,9 +44,9 @@ async fn a_power_cut_keeps_synced_writes_and_a_prefix_of_the_others() {
         assert!(disk.has_unsynced_write(CrashPoint::AnyWrite));
         disk.cut_power();
         for result in waiting {
-            assert!(matches!(result.await, Err(StorageFault::Stopped)));
+            assert!(matches!(result.await, Err(StorageFault::EngineClosed)));
         }
-        assert!(matches!(kv.get(Table::Unspent, b"unsynced"), Err(StorageFault::Stopped)));
+        assert!(matches!(kv.get(Table::Unspent, b"unsynced"), Err(StorageFault::EngineClosed)));
         let (log, kv) = disk.open();
         let (first, last) = log.index_bounds().unwrap().unwrap();
         assert_eq!((first, log.meta(MetaKey::Vote).unwrap()), (1, Some(Bytes::from_static(b"me"))));

@@ -37,7 +37,7 @@ impl ArchiveReader {
 
     /// Creates a reader that ignores the index entries of deleted objects. `log` lists the batch ranges of the log
     /// objects that still exist.
-    pub(crate) fn with_listing(repository: Repository, log: Vec<(u64, u64)>) -> Self {
+    pub(crate) fn with_existing_log_objects(repository: Repository, log: Vec<(u64, u64)>) -> Self {
         Self { catalog: Mutex::new(LogCatalog::new(repository.clone(), Some(log))), repository }
     }
 
@@ -56,8 +56,12 @@ impl ArchiveReader {
         read(&mut catalog).await.map_err(to_problem)
     }
 
-    pub(crate) async fn stored_attestations(&self, first: u64, last: u64) -> Result<Vec<Numbered>, Problem> {
-        self.read_with_refresh(move |catalog| catalog.stored_attestations(first, last).boxed()).await
+    pub(crate) async fn attestations_stored_with_batches(
+        &self,
+        first: u64,
+        last: u64,
+    ) -> Result<Vec<Numbered>, Problem> {
+        self.read_with_refresh(move |catalog| catalog.attestations_stored_with_batches(first, last).boxed()).await
     }
 }
 
@@ -66,15 +70,15 @@ impl LogArchive for ArchiveReader {
         self.read_with_refresh(|catalog| catalog.contents().boxed()).boxed()
     }
 
-    fn batches(&self, first: u64) -> ArchiveReadFuture<'_, Vec<BatchRecord>> {
-        self.read_with_refresh(move |catalog| catalog.batches(first).boxed()).boxed()
+    fn read_batches_from(&self, first: u64) -> ArchiveReadFuture<'_, Vec<BatchRecord>> {
+        self.read_with_refresh(move |catalog| catalog.read_batches_from(first).boxed()).boxed()
     }
 
-    fn attestations(&self, first: u64, last: u64) -> ArchiveReadFuture<'_, Vec<Numbered>> {
+    fn read_attestations(&self, first: u64, last: u64) -> ArchiveReadFuture<'_, Vec<Numbered>> {
         self.read_with_refresh(move |catalog| catalog.attestations(first, last).boxed()).boxed()
     }
 
-    fn subtrees(&self, requested: BTreeSet<Subtree>) -> ArchiveReadFuture<'_, SubtreeHashes> {
+    fn read_subtree_hashes(&self, requested: BTreeSet<Subtree>) -> ArchiveReadFuture<'_, SubtreeHashes> {
         self.read_with_refresh(move |catalog| catalog.subtree_hashes(requested.clone()).boxed()).boxed()
     }
 }

@@ -16,7 +16,7 @@ use state::{ATTESTATIONS_MAX, LedgerState};
 use crate::log::{LogObject, batches_in_objects};
 use crate::retention::saturating_millis;
 use crate::{
-    ArchiveReader, BackupPlan, LogRetention, RecoveryTarget, Repository, RepositoryFault, SnapshotName, recover,
+    ArchiveReader, BackupPlan, LogRetention, RecoveryTarget, Repository, RepositoryFault, SnapshotName, assemble_backup,
 };
 
 /// The directory that records which snapshots and previous repositories have been searched for missing batches, so that
@@ -24,7 +24,7 @@ use crate::{
 ///
 /// Each record is an empty object whose name consists of two numbers. For a snapshot, they are its last and first
 /// batch. For a previous repository, they are 0 and the hash of its location.
-const SEARCHED_MARKERS_DIRECTORY: &str = "searched";
+const SEARCHED_BACKFILL_SOURCES_DIRECTORY: &str = "searched";
 
 /// The repository that held the ledger's log before a restore, or before a change of bucket or key.
 #[derive(Debug, Clone)]
@@ -48,7 +48,9 @@ impl Repository {
         let first_required_batch = match (plan.log_retention, plan.retention, log.first()) {
             (None, Some(_), _) => return Ok(BatchSet::default()),
             (Some(LogRetention::Period(retention)), _, Some(oldest))
-                if self.ends_at_or_before(*oldest, now_ms.saturating_sub(saturating_millis(retention))).await? =>
+                if self
+                    .log_object_ends_at_or_before(*oldest, now_ms.saturating_sub(saturating_millis(retention)))
+                    .await? =>
             {
                 oldest.0
             }
@@ -64,8 +66,8 @@ impl Repository {
         missing: &BatchSet,
     ) -> Result<Vec<(SnapshotName, BatchSet)>, RepositoryFault> {
         let (searched, mut candidates, mut first_possible) =
-            (self.list_numbered(SEARCHED_MARKERS_DIRECTORY).await?, Vec::new(), 1);
-        for snapshot in source.readable_snapshots().await? {
+            (self.list_numbered_objects(SEARCHED_BACKFILL_SOURCES_DIRECTORY).await?, Vec::new(), 1);
+        for snapshot in source.snapshots_including_expired().await? {
             // Look for each missing batch only in the first snapshot taken after it. If that snapshot has already
             // pruned the batch, so have all later snapshots.
             let earlier_searches = searched.iter().filter(|(batch, _)| (1..=snapshot.batch).contains(batch));
@@ -107,7 +109,7 @@ impl Repository {
         needed: &BatchSet,
     ) -> Result<BatchSet, RepositoryFault> {
         let (backup, pin) =
-            recover(source.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch)).await?;
+            assemble_backup(source.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch)).await?;
         // Release the snapshot's deletion lock (pin) now, because a pin left behind by a failure would block the
         // deletion of all later snapshots. This is safe, because a snapshot is never deleted before it has been
         // searched for missing batches.
@@ -127,7 +129,7 @@ impl Repository {
             let records = stream::iter(batches.clone().map_while(record)).map(|it| it.map(Arc::unwrap_or_clone));
             self.fill_gap(batches, records.boxed(), async |from| read_attestation_page(&state, from)).await?;
         }
-        self.put_marker(SEARCHED_MARKERS_DIRECTORY, (snapshot.batch, state.earliest_evidence_batch())).await?;
+        self.put_marker(SEARCHED_BACKFILL_SOURCES_DIRECTORY, (snapshot.batch, state.earliest_evidence_batch())).await?;
         Ok(available_batches)
     }
 
@@ -141,7 +143,7 @@ impl Repository {
     ) -> Result<(), RepositoryFault> {
         let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(previous.location.as_bytes()).as_bytes();
         let marker = (0, u64::from_le_bytes([a, b, c, d, e, f, g, h]));
-        if self.list_numbered(SEARCHED_MARKERS_DIRECTORY).await?.contains(&marker) {
+        if self.list_numbered_objects(SEARCHED_BACKFILL_SOURCES_DIRECTORY).await?.contains(&marker) {
             return Ok(());
         }
         self.copy_from_previous_repository(previous, cluster, missing).await.map_err(|fault| {
@@ -149,7 +151,7 @@ impl Repository {
             let message = message.replace("--key-file", "--previous-key-file");
             RepositoryFault::NotContinued(format!("{} cannot be continued: {message}", previous.location))
         })?;
-        if missing.is_empty() { self.put_marker(SEARCHED_MARKERS_DIRECTORY, marker).await } else { Ok(()) }
+        if missing.is_empty() { self.put_marker(SEARCHED_BACKFILL_SOURCES_DIRECTORY, marker).await } else { Ok(()) }
     }
 
     async fn copy_from_previous_repository(
@@ -161,10 +163,11 @@ impl Repository {
         let repository = Repository::open(&previous.location, previous.key_file.as_deref()).await?;
         // List the log directly, because the previous repository's index is no longer maintained and may refer to
         // deleted objects.
-        let log = repository.list_log().await?;
-        let (batches, source) = (batches_in_objects(&log), ArchiveReader::with_listing(repository.clone(), log));
+        let log = repository.list_log_objects().await?;
+        let (batches, source) =
+            (batches_in_objects(&log), ArchiveReader::with_existing_log_objects(repository.clone(), log));
         let contents = ArchiveContents { batches, ..source.contents().await? }.restrict_to_cluster_history(cluster);
-        let last_shared = self.require_shared_batch(&source, &contents.batches).await?;
+        let last_shared = self.verify_last_common_batch(&source, &contents.batches).await?;
         for restore in &contents.restores {
             self.add_restore(restore).await?;
         }
@@ -180,14 +183,15 @@ impl Repository {
     /// Checks that this repository and `source` have the same history, and returns the last batch that both contain.
     /// Fails if they share no batch, or if their heads for that batch differ. One comparison suffices, because a head
     /// commits to all earlier outcomes.
-    async fn require_shared_batch(
+    async fn verify_last_common_batch(
         &self,
         source: &ArchiveReader,
         source_batches: &BatchSet,
     ) -> Result<u64, RepositoryFault> {
         let current = ArchiveReader::new(self.clone());
-        let head =
-            async |archive: &ArchiveReader, batch| archive.batches(batch).await.map(|it| it.first().map(|it| it.head));
+        let head = async |archive: &ArchiveReader, batch| {
+            archive.read_batches_from(batch).await.map(|it| it.first().map(|it| it.head))
+        };
         let message = match current.contents().await?.batches.intersection(source_batches).last() {
             Some(batch) if head(&current, batch).await? == head(source, batch).await? => return Ok(batch),
             Some(batch) => format!("its batch {batch} differs from this ledger's"),
@@ -205,17 +209,17 @@ impl Repository {
     ) -> Result<(), RepositoryFault> {
         let (mut first, end) = batches.clone().into_inner();
         while first <= end {
-            let mut object = LogObject { batches: source.batches(first).await?, ..LogObject::default() };
+            let mut object = LogObject { batches: source.read_batches_from(first).await?, ..LogObject::default() };
             object.batches.retain(|record| record.head.batch <= end);
             let batch_missing =
                 || RepositoryFault::NotContinued(format!("batch {first} has disappeared from the previous repository"));
             let last_batch = object.batches.last().ok_or_else(batch_missing)?.head.batch;
             // Also copy the attestations of earlier batches, because those batches may be backfilled from a snapshot
             // that was taken before they were attested.
-            let mut late_attestations = source.stored_attestations(first, last_batch).await?;
+            let mut late_attestations = source.attestations_stored_with_batches(first, last_batch).await?;
             late_attestations.retain(|it| it.attestation.findings.statement.last_batch < *batches.start());
             for Numbered { number, attestation } in
-                late_attestations.into_iter().chain(source.attestations(first, last_batch).await?)
+                late_attestations.into_iter().chain(source.read_attestations(first, last_batch).await?)
             {
                 if attestation.findings.statement.last_batch <= last_batch {
                     object.attestations.push(canonical_bytes(&attestation));
@@ -230,7 +234,7 @@ impl Repository {
 }
 
 fn read_attestation_page(state: &LedgerState, from: u64) -> Result<Vec<Numbered>, Problem> {
-    let page = state.attestations(from, ATTESTATIONS_MAX).map_err(snapshot_search_problem)?.into_iter();
+    let page = state.encoded_attestation_page(from, ATTESTATIONS_MAX).map_err(snapshot_search_problem)?.into_iter();
     page.map(|(number, bytes)| {
         Ok(Numbered { number, attestation: borsh::from_slice(&bytes).map_err(snapshot_search_problem)? })
     })

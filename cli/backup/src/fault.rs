@@ -124,7 +124,7 @@ impl From<RepositoryFault> for BackupFault {
             RepositoryFault::NotContinued(_) => "NotContinued",
             RepositoryFault::Node(ref problem) => problem.kind.name(),
         };
-        Self::Repository { name, message: fault.to_string() }
+        Self::RepositoryUnusable { error_name: name, message: fault.to_string() }
     }
 }
 

@@ -10,12 +10,12 @@ pub(crate) enum Safeguard {
     /// Failed storage requests are retried.
     Retries,
     /// A snapshot expires only if the ledger's clock confirms its age.
-    LedgerClock,
+    LedgerClockAgeCheck,
     /// A snapshot expires only if the local clock confirms its age.
-    LocalClock,
+    LocalClockAgeCheck,
     /// A snapshot's age does not include the longest gap between snapshots if that gap is unusually long, because the
     /// gap may be a clock jump.
-    LongPauseExclusion,
+    ClockJumpTolerance,
     /// A backup process does not start writing while another process holds the repository's lease.
     WriterLease,
     /// A writer that has been replaced can no longer modify the repository.
@@ -23,13 +23,13 @@ pub(crate) enum Safeguard {
     /// The node being backed up must report the cluster incarnation id that the repository has recorded.
     IncarnationCheck,
     /// The history of the node being backed up must contain the newest head stored in the repository.
-    AncestryCheck,
+    HistoryForkCheck,
     /// The node being backed up must share its incarnation id, or at least one member, with the cluster recorded in the
     /// repository. This check applies if the node has pruned the newest backed-up batch, so that histories cannot be
     /// compared.
-    MembershipCheck,
+    MembershipOverlapCheck,
     /// After a node has sent a snapshot, the writer checks again that the node belongs to the repository's ledger.
-    RecheckAfterSnapshot,
+    NodeRecheckAfterSnapshot,
 }
 
 #[cfg(test)]

@@ -18,14 +18,16 @@ impl BackupMetrics {
             (!time.is_zero() && age > interval.saturating_mul(2).saturating_add(OVERDUE_MARGIN))
                 .then(|| format!("the last {part} began {} s ago. See the process's log for the cause", age.as_secs()))
         };
-        report
-            .add_not_ready("no_backup", self.log_backup_time.is_zero().then(|| "no backup is complete yet".to_owned()));
+        report.add_not_ready(
+            "no_backup",
+            self.last_log_backup_started_at.is_zero().then(|| "no backup is complete yet".to_owned()),
+        );
         let storage_failure_message = "the repository's storage failed. Check its free space and the credentials; the process's log has the error";
         let has_failed = self.log_storage_failed || self.snapshot_storage_failed;
         report.add_not_ready("repository_failed", has_failed.then(|| storage_failure_message.to_owned()));
         report.add_not_ready(
             "backup_overdue",
-            overdue("successful copy of new batches", self.log_backup_time, self.log_interval),
+            overdue("successful copy of new batches", self.last_log_backup_started_at, self.log_interval),
         );
         let missing = self.missing_batch_count;
         let incomplete = || {
@@ -34,8 +36,10 @@ impl BackupMetrics {
             )
         };
         report.add_warning("archive_gap", (missing > 0).then(incomplete));
-        report
-            .add_warning("snapshot_overdue", overdue("complete snapshot", self.snapshot_time, self.snapshot_interval));
+        report.add_warning(
+            "snapshot_overdue",
+            overdue("complete snapshot", self.last_snapshot_started_at, self.snapshot_interval),
+        );
     }
 }
 
@@ -47,9 +51,9 @@ mod tests {
     fn backups_are_ready_only_while_the_repository_is_current() {
         let seconds = Duration::from_secs;
         let current = BackupMetrics {
-            snapshot_time: seconds(1_000),
+            last_snapshot_started_at: seconds(1_000),
             snapshot_interval: seconds(3_600),
-            log_backup_time: seconds(1_000),
+            last_log_backup_started_at: seconds(1_000),
             log_interval: seconds(10),
             ..BackupMetrics::default()
         };
@@ -58,7 +62,11 @@ mod tests {
             (current, 1_050, &[]),
             (BackupMetrics { snapshot_storage_failed: true, ..current }, 1_050, &["repository_failed"]),
             (current, 1_100, &["backup_overdue"]),
-            (BackupMetrics { log_backup_time: seconds(9_000), ..current }, 9_000, &["snapshot_overdue"]),
+            (
+                BackupMetrics { last_log_backup_started_at: seconds(9_000), ..current },
+                9_000,
+                &["snapshot_overdue"],
+            ),
         ] {
             let mut report = HealthReport::default();
             metrics.check_health(&mut report, seconds(now));

@@ -82,7 +82,7 @@ pub(crate) struct IndexEntry {
     pub(crate) last_attestation_number: u64,
     /// The id of the index file that stores the Merkle frontier at the start of this log object, or `None` if that
     /// frontier is unknown.
-    pub(crate) frontiers_file_id: Option<u64>,
+    pub(crate) merkle_frontiers_file_id: Option<u64>,
 }
 
 impl IndexEntry {
@@ -97,16 +97,16 @@ impl IndexEntry {
             size_bytes: count(borsh::object_length(object).unwrap_or_default()),
             attested_batches: statements.map(|statement| statement.first_batch..=statement.last_batch).collect(),
             last_attestation_number: object.last_attestation_number,
-            frontiers_file_id: None,
+            merkle_frontiers_file_id: None,
         }
     }
 }
 
 /// Merkle frontiers, keyed by the number of leaves in the tree.
-pub(crate) type FrontiersBySize = BTreeMap<u64, MerkleFrontier>;
+pub(crate) type FrontiersByTreeSize = BTreeMap<u64, MerkleFrontier>;
 /// One page of an index segment: sorted hashes of search keys, each paired with the position of the matching
 /// [`IndexEntry`] in the segment's manifest.
-pub(crate) type KeyPage = Vec<(u64, u32)>;
+pub(crate) type SearchKeyHashPage = Vec<(u64, u32)>;
 
 /// A summary of one segment of the archive's index. A segment indexes a range of consecutive batches.
 ///

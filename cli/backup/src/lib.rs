@@ -51,7 +51,7 @@ pub use lost_changes::find_lost_policy_changes;
 pub use markers::LogRetention;
 pub use metrics::BackupMetrics;
 pub use readers::SnapshotPin;
-pub use recovery::{RecoveryTarget, recover, restorable_ranges};
+pub use recovery::{RecoveryTarget, assemble_backup, restorable_ranges};
 pub use repository::Repository;
 pub use schedule::{BackupJob, BackupPlan, SnapshotSummary};
 pub use settings::{StorageSettings, StorageSettingsFault};

@@ -50,7 +50,7 @@ impl RepositoryLineage {
             )));
         }
         let Some(newest) =
-            self.newest_head.filter(|newest| *newest != report.head && Safeguard::AncestryCheck.is_enabled())
+            self.newest_head.filter(|newest| *newest != report.head && Safeguard::HistoryForkCheck.is_enabled())
         else {
             return Ok(());
         };
@@ -60,7 +60,7 @@ impl RepositoryLineage {
         }
         if !recorded_identity.incarnation.is_empty()
             || !recorded_identity.members.is_disjoint(&reported.members)
-            || !Safeguard::MembershipCheck.is_enabled()
+            || !Safeguard::MembershipOverlapCheck.is_enabled()
         {
             return Ok(());
         }
@@ -98,7 +98,7 @@ impl Repository {
     }
 
     pub(crate) async fn recorded_identity(&self) -> Result<Option<ClusterIdentity>, RepositoryFault> {
-        for recorded in self.list_numbered(IDENTITIES_DIRECTORY).await?.into_iter().rev() {
+        for recorded in self.list_numbered_objects(IDENTITIES_DIRECTORY).await?.into_iter().rev() {
             if let Some(identity) = RepositoryFault::skip_if_corrupt(self.get(&identity_path(recorded)).await)? {
                 let corrupt = |_malformed| RepositoryFault::ObjectCorrupt(identity_path(recorded));
                 return borsh::from_slice(&identity).map(Some).map_err(corrupt);
@@ -115,8 +115,11 @@ impl Repository {
         report: &NodeReport,
     ) -> Result<(), RepositoryFault> {
         if lineage.identity.as_ref() != Some(&report.identity) {
-            let number =
-                self.list_numbered(IDENTITIES_DIRECTORY).await?.last().map_or(1, |(last, _)| last.saturating_add(1));
+            let number = self
+                .list_numbered_objects(IDENTITIES_DIRECTORY)
+                .await?
+                .last()
+                .map_or(1, |(last, _)| last.saturating_add(1));
             self.put(&identity_path((number, report.head.batch)), canonical_bytes(&report.identity)).await?;
             lineage.identity = Some(report.identity.clone());
         }

@@ -120,7 +120,7 @@ pub(crate) struct LogEnd {
     pub(crate) last_attestation_number: u64,
     /// The last batch number and last attestation number of a log object whose upload returned an error. The retry must
     /// write the same content, because the object may have been stored and read despite the error.
-    pub(crate) failed_write_end: Option<(u64, u64)>,
+    pub(crate) failed_upload_last_batch_and_attestation: Option<(u64, u64)>,
 }
 
 pub(crate) fn log_object_path((first, last): (u64, u64)) -> String {
@@ -160,21 +160,21 @@ pub(crate) async fn records_after(
     let mut records = node
         .stream_batches(last_stored.batch.max(1))
         .await
-        .map_err(|problem| as_log_gap(problem, last_stored.batch))?;
+        .map_err(|problem| map_unavailable_to_log_gap(problem, last_stored.batch))?;
     if last_stored.batch > 0 && next_record(&mut records, last_stored.batch).await?.head != *last_stored {
         return Err(fork_error());
     }
     Ok(records)
 }
 
-fn as_log_gap(problem: Problem, batch: u64) -> RepositoryFault {
+fn map_unavailable_to_log_gap(problem: Problem, batch: u64) -> RepositoryFault {
     if problem.kind == ProblemKind::PositionUnavailable { RepositoryFault::LogGap(batch) } else { problem.into() }
 }
 
 async fn next_record(records: &mut BatchRecordStream, batch: u64) -> Result<BatchRecord, RepositoryFault> {
     match timeout(BATCH_TIMEOUT, records.next()).await {
         Ok(Some(Ok(record))) if record.head.batch == batch => Ok(record),
-        Ok(Some(Err(problem))) => Err(as_log_gap(problem, batch)),
+        Ok(Some(Err(problem))) => Err(map_unavailable_to_log_gap(problem, batch)),
         Ok(_) | Err(_) => {
             Err(Problem::new(ProblemKind::Unreachable, format!("the node did not send batch {batch}")).into())
         }
@@ -183,8 +183,8 @@ async fn next_record(records: &mut BatchRecordStream, batch: u64) -> Result<Batc
 
 impl Repository {
     /// Lists the log objects as pairs of first and last batch, in order.
-    pub(crate) async fn list_log(&self) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        self.list_numbered(LOG_DIRECTORY).await
+    pub(crate) async fn list_log_objects(&self) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        self.list_numbered_objects(LOG_DIRECTORY).await
     }
 
     pub(crate) async fn log_object(&self, range: (u64, u64)) -> Result<LogObject, RepositoryFault> {
@@ -196,7 +196,7 @@ impl Repository {
     }
 
     /// Lists the log objects whose first batch is in `batches`, without listing the whole log.
-    pub(crate) async fn list_log_within(
+    pub(crate) async fn list_log_objects_starting_in(
         &self,
         batches: RangeInclusive<u64>,
     ) -> Result<Vec<(u64, u64)>, RepositoryFault> {
@@ -215,7 +215,11 @@ impl Repository {
 
     /// Returns whether an object's last batch has a log time at or before `time_ms`. Returns `false` for a corrupt
     /// object, whose age is unknown.
-    pub(crate) async fn ends_at_or_before(&self, range: (u64, u64), time_ms: u64) -> Result<bool, RepositoryFault> {
+    pub(crate) async fn log_object_ends_at_or_before(
+        &self,
+        range: (u64, u64),
+        time_ms: u64,
+    ) -> Result<bool, RepositoryFault> {
         Ok(self.find_log_end(&[range]).await?.is_some_and(|end| end.head.log_time.unix_millis() <= time_ms))
     }
 
@@ -226,7 +230,7 @@ impl Repository {
                 return Ok(object.batches.last().map(|last| LogEnd {
                     head: last.head,
                     last_attestation_number: object.last_attestation_number,
-                    failed_write_end: None,
+                    failed_upload_last_batch_and_attestation: None,
                 }));
             }
         }
@@ -243,7 +247,7 @@ impl Repository {
         let (newest, records) = (report.head.batch, records_after(node, report, &end.head).await?);
         // Check the cluster's incarnation id again now that the stream is open, because another node may have taken
         // over this address since `report` was fetched.
-        report.require_incarnation(&node.report().await?.identity.incarnation)?;
+        report.require_incarnation(&node.fetch_report().await?.identity.incarnation)?;
         let fetch_page = async |from| node.attestations(from).await;
         let mut object_builder = LogObjectBuilder {
             records,
@@ -252,12 +256,16 @@ impl Repository {
             last_attestation_number: end.last_attestation_number,
         };
         while end.head.batch < newest {
-            let (last, attestation_max) = end.failed_write_end.unwrap_or((newest, u64::MAX));
+            let (last, attestation_max) = end.failed_upload_last_batch_and_attestation.unwrap_or((newest, u64::MAX));
             let (object, head) =
                 object_builder.next_object(end.head.batch + 1..=last.min(newest), attestation_max).await?;
-            end.failed_write_end = Some((head.batch, object.last_attestation_number));
+            end.failed_upload_last_batch_and_attestation = Some((head.batch, object.last_attestation_number));
             self.put_log_object((end.head.batch + 1, head.batch), &object).await?;
-            *end = LogEnd { head, last_attestation_number: object.last_attestation_number, failed_write_end: None };
+            *end = LogEnd {
+                head,
+                last_attestation_number: object.last_attestation_number,
+                failed_upload_last_batch_and_attestation: None,
+            };
         }
         Ok(())
     }
@@ -271,7 +279,7 @@ impl Repository {
         fetch_page: impl AsyncFn(u64) -> Result<Vec<Numbered>, Problem>,
     ) -> Result<(), RepositoryFault> {
         let (mut first, last) = batches.into_inner();
-        let before: Vec<_> = self.list_log().await?.into_iter().filter(|(_, end)| end + 1 == first).collect();
+        let before: Vec<_> = self.list_log_objects().await?.into_iter().filter(|(_, end)| end + 1 == first).collect();
         let last_attestation = self.find_log_end(&before).await?.map_or(0, |end| end.last_attestation_number);
         let mut object_builder = LogObjectBuilder {
             records,
@@ -298,12 +306,12 @@ impl Repository {
     /// The newest expired object is also retained, to show that the earlier batches have expired and were not lost.
     pub(crate) async fn expire_log(&self, batch: u64, time_ms: Option<u64>) -> Result<(), RepositoryFault> {
         let mut expired_objects: Vec<_> =
-            self.list_log().await?.into_iter().filter(|(_, last)| *last < batch).collect();
+            self.list_log_objects().await?.into_iter().filter(|(_, last)| *last < batch).collect();
         if let Some(time_ms) = time_ms {
             let (mut old, mut recent) = (0, expired_objects.len());
             while old < recent {
                 let middle = old.midpoint(recent);
-                (old, recent) = if self.ends_at_or_before(expired_objects[middle], time_ms).await? {
+                (old, recent) = if self.log_object_ends_at_or_before(expired_objects[middle], time_ms).await? {
                     (middle + 1, recent)
                 } else {
                     (old, middle)

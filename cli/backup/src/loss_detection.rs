@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use service::lost_state::{LostState, StateInventory, check_losses_accepted};
+use service::lost_state::{LostPersistentState, StateInventory, check_operator_accepted_losses};
 
 use crate::{Repository, RepositoryFault, store};
 
@@ -15,7 +15,7 @@ pub struct LossDetectionOptions<'a> {
     /// repository, and has no default for object storage.
     pub state_dir: Option<&'a Path>,
     /// The value of `--accept-lost`, with which the operator allows a lost repository to be created again.
-    pub accept_lost: Option<&'a str>,
+    pub accepted_state_losses: Option<&'a str>,
 }
 
 impl LossDetectionOptions<'_> {
@@ -33,12 +33,12 @@ impl LossDetectionOptions<'_> {
             opened => Some(opened?),
         };
         let is_lost = repository.is_none() && inventory.entries().map_err(RepositoryFault::Inventory)?.contains(&entry);
-        let lost_state = is_lost.then(|| LostState {
+        let lost_state = is_lost.then(|| LostPersistentState {
             name: "repository",
             description: format!("the backup repository {location}"),
             consequence: "A new repository is then created, from which no earlier point in time can be restored",
         });
-        check_losses_accepted(lost_state.as_slice(), self.accept_lost)?;
+        check_operator_accepted_losses(lost_state.as_slice(), self.accepted_state_losses)?;
         let repository = match repository {
             Some(repository) => repository,
             None => Repository::open_or_create(location, key_file).await?,
@@ -79,13 +79,13 @@ mod tests {
         for (state_dir, removed) in [(None, "volume/repository"), (Some("state"), "volume")] {
             let root = tempfile::tempdir().unwrap();
             let (path, state_dir) = (root.path().join("volume/repository"), state_dir.map(|it| root.path().join(it)));
-            let record = LossDetectionOptions { state_dir: state_dir.as_deref(), accept_lost: None };
+            let record = LossDetectionOptions { state_dir: state_dir.as_deref(), accepted_state_losses: None };
             let location = path.to_str().unwrap();
             record.open_or_create(&format!("{location}/"), None).await.unwrap();
             std::fs::remove_dir_all(root.path().join(removed)).unwrap();
             assert!(matches!(record.open_or_create(location, None).await, Err(RepositoryFault::RepositoryLost(_))));
             assert!(!path.exists());
-            LossDetectionOptions { accept_lost: Some("repository"), ..record }
+            LossDetectionOptions { accepted_state_losses: Some("repository"), ..record }
                 .open_or_create(location, None)
                 .await
                 .unwrap();

@@ -4,7 +4,7 @@ use ledger::{Limits, Sequence};
 use node::backup::{BackupFault, LostPolicyChanges};
 use tokio::runtime::Handle;
 
-use crate::{RecoveryTarget, Repository, RepositoryFault, recover};
+use crate::{RecoveryTarget, Repository, RepositoryFault, assemble_backup};
 
 /// Returns the signing policy changes that a restore to `batch` would lose. `size` is the ledger's transaction count at
 /// that batch. This function blocks, so call it outside the async runtime.
@@ -18,7 +18,7 @@ pub fn find_lost_policy_changes(
     runtime: &Handle,
 ) -> Result<LostPolicyChanges, BackupFault> {
     let (mut changes, mut read_ranges, mut newest) = (Vec::new(), Vec::new(), batch);
-    for range in runtime.block_on(repository.list_log())?.into_iter().filter(|(_, last)| *last > batch) {
+    for range in runtime.block_on(repository.list_log_objects())?.into_iter().filter(|(_, last)| *last > batch) {
         newest = newest.max(range.1);
         let Some(object) = RepositoryFault::skip_if_corrupt(runtime.block_on(repository.log_object(range)))? else {
             continue;
@@ -40,7 +40,7 @@ pub fn find_lost_policy_changes(
     if let Some(snapshot) = runtime.block_on(repository.snapshots())?.pop().filter(|it| it.batch > last_reached_batch) {
         newest = newest.max(snapshot.batch);
         let recovery_future =
-            recover(repository.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch));
+            assemble_backup(repository.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch));
         let records = runtime.block_on(recovery_future).map_err(BackupFault::from).and_then(|(backup, pin)| {
             let records = backup.policy_records_from(size);
             runtime.block_on(pin.release());

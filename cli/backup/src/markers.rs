@@ -67,18 +67,21 @@ impl Repository {
     pub async fn restores(&self) -> Result<Vec<ArchivedRestore>, RepositoryFault> {
         let markers = self.list_markers(RESTORES_DIRECTORY).await?.into_iter();
         Ok(markers
-            .map(|(restored_batch, previous_last_batch)| ArchivedRestore { restored_batch, previous_last_batch })
+            .map(|(restored_batch, previous_last_batch)| ArchivedRestore {
+                last_surviving_batch: restored_batch,
+                last_batch_before_restore: previous_last_batch,
+            })
             .collect())
     }
 
     pub(crate) async fn add_restore(&self, restore: &ArchivedRestore) -> Result<(), RepositoryFault> {
-        self.put_marker(RESTORES_DIRECTORY, (restore.restored_batch, restore.previous_last_batch)).await
+        self.put_marker(RESTORES_DIRECTORY, (restore.last_surviving_batch, restore.last_batch_before_restore)).await
     }
 
     pub(crate) async fn signed_head(&self) -> Result<Option<SignedHead>, RepositoryFault> {
         let mut missing = None;
         // Retry if the signed head is missing, because the writer may replace it between the listing and the read.
-        while let Some(newest) = self.list_numbered(HEADS_DIRECTORY).await?.pop() {
+        while let Some(newest) = self.list_numbered_objects(HEADS_DIRECTORY).await?.pop() {
             match self.get_decoded(&marker_path(HEADS_DIRECTORY, newest)).await {
                 Err(RepositoryFault::ObjectCorrupt(_)) if missing.replace(newest) != Some(newest) => {}
                 read => return read.map(Some),
@@ -110,7 +113,7 @@ impl Repository {
     /// Lists the markers (empty objects whose names encode two numbers) in `directory`. Each marker is also read, so
     /// that its checksum or authentication tag verifies its name.
     async fn list_markers(&self, directory: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        let markers = self.list_numbered(directory).await?;
+        let markers = self.list_numbered_objects(directory).await?;
         for marker in &markers {
             self.get(&marker_path(directory, *marker)).await?;
         }

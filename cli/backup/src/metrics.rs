@@ -9,12 +9,12 @@ use service::metrics::{Metrics, MetricsWriter};
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BackupMetrics {
     /// When the newest complete snapshot began.
-    pub snapshot_time: Duration,
+    pub last_snapshot_started_at: Duration,
     /// The planned time between two snapshots.
     pub snapshot_interval: Duration,
     /// The start time of the last successful log backup. Every transaction acknowledged before this time can be
     /// restored.
-    pub log_backup_time: Duration,
+    pub last_log_backup_started_at: Duration,
     /// The planned time between two log backups.
     pub log_interval: Duration,
     /// The last batch that can be restored.
@@ -38,7 +38,11 @@ impl Metrics for BackupMetrics {
             [("snapshot", snapshot), ("log", log)].map(|(part, value)| (vec![("part", part.to_owned())], value))
         };
         let help = "Start of the last successful snapshot or log backup, in Unix time; 0 before the first";
-        writer.seconds_gauges("backup_success_timestamp", help, &parts(self.snapshot_time, self.log_backup_time))?;
+        writer.seconds_gauges(
+            "backup_success_timestamp",
+            help,
+            &parts(self.last_snapshot_started_at, self.last_log_backup_started_at),
+        )?;
         writer.seconds_gauges(
             "backup_interval",
             "Configured interval between backups",

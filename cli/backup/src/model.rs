@@ -31,7 +31,7 @@ use crate::{BackupJob, BackupPlan, RecoveryTarget, Repository, RepositoryFault, 
 
 const MINUTE: Duration = Duration::from_secs(60);
 const RETENTION: Duration = Duration::from_secs(3600);
-const PLAN: BackupPlan = BackupPlan {
+const BACKUP_PLAN: BackupPlan = BackupPlan {
     snapshot_interval: Duration::from_secs(15 * 60),
     log_interval: Duration::from_secs(2 * 60),
     retention: Some(RETENTION),
@@ -45,7 +45,7 @@ const EVENTS_PER_RUN: u64 = 70;
 /// Selects which clocks jump during a simulation run. The simulated storage uses the backup process's clock, as a local
 /// directory does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ClockJumps {
+enum ClockJumpMode {
     /// The backup process's clock jumps repeatedly, both forward and backward.
     Local,
     /// The ledger's clock jumps forward repeatedly.
@@ -58,7 +58,7 @@ enum ClockJumps {
 struct BackupSimulation {
     rng_state: u64,
     started_at: Instant,
-    clock_jumps: ClockJumps,
+    clock_jump_mode: ClockJumpMode,
     /// The writer's clock reading at the start of the simulation, in Unix milliseconds. A clock jump is simulated by
     /// changing this value.
     local_start_ms: u64,
@@ -66,11 +66,11 @@ struct BackupSimulation {
     storage: ModelStorage,
     clusters: Vec<ModelCluster>,
     /// The index of the cluster that responds at each endpoint.
-    endpoints: [Option<usize>; 2],
+    cluster_index_by_endpoint: [Option<usize>; 2],
     should_restore_at_next_snapshot: bool,
     /// Every head that has ever been backed up, keyed by batch number. The test checks the repository against this
     /// reference model.
-    restore_points: BTreeMap<u64, Head>,
+    restore_points_by_batch: BTreeMap<u64, Head>,
     violations: Vec<String>,
     event_counts: BTreeMap<&'static str, u64>,
 }
@@ -123,29 +123,29 @@ impl BackupSimulation {
     /// without clock jumps.
     fn required_restore_points(&self) -> Vec<Head> {
         let is_recent =
-            |head: &Head| Duration::from_millis(self.elapsed_ms() - clusters::true_time_ms(head)) < RETENTION;
-        let newest = self.restore_points.values().last();
+            |head: &Head| Duration::from_millis(self.elapsed_ms() - clusters::unskewed_batch_time_ms(head)) < RETENTION;
+        let newest = self.restore_points_by_batch.values().last();
         let is_required = |head: &&Head| {
             is_recent(head)
-                || self.restore_points.get(&(head.batch + 1)).is_some_and(is_recent)
+                || self.restore_points_by_batch.get(&(head.batch + 1)).is_some_and(is_recent)
                 || Some(*head) == newest
         };
-        self.restore_points.values().filter(is_required).copied().collect()
+        self.restore_points_by_batch.values().filter(is_required).copied().collect()
     }
 
     fn jump_clock(&mut self) {
-        match self.clock_jumps {
-            ClockJumps::Local => {
+        match self.clock_jump_mode {
+            ClockJumpMode::Local => {
                 let jumped_ahead_ms = self.local_start_ms + CLOCK_JUMP_MS;
                 self.local_start_ms =
                     self.choose(&[jumped_ahead_ms, jumped_ahead_ms, START_MS, START_MS - CLOCK_JUMP_MS]);
             }
-            ClockJumps::Ledger => self.ledger_start_ms += CLOCK_JUMP_MS,
-            ClockJumps::BothClocksOnce => {
+            ClockJumpMode::Ledger => self.ledger_start_ms += CLOCK_JUMP_MS,
+            ClockJumpMode::BothClocksOnce => {
                 (self.local_start_ms, self.ledger_start_ms) = (START_MS + CLOCK_JUMP_MS, START_MS + CLOCK_JUMP_MS);
-                self.clock_jumps = ClockJumps::Disabled;
+                self.clock_jump_mode = ClockJumpMode::Disabled;
             }
-            ClockJumps::Disabled => return,
+            ClockJumpMode::Disabled => return,
         }
         self.count_event("leaps");
     }
@@ -163,7 +163,7 @@ async fn run_writer(shared: SharedSimulation, runs_once: bool) {
     let was_in_time = started.elapsed() < 3 * LEASE_DURATION || !process.has_no_recent_failure();
     shared.lock().check_invariant(was_in_time, || "a successor was locked out".to_owned());
     let nodes = (0..2).map(|endpoint| ModelNode::new(&shared, endpoint)).collect();
-    let job = BackupJob::new(lease.repository(), nodes, Arc::new(shared.clone()), PLAN);
+    let job = BackupJob::new(lease.repository(), nodes, Arc::new(shared.clone()), BACKUP_PLAN);
     let fault = if runs_once { job.run_once(&|_, _| {}).await.err() } else { job.run().await.err() };
     if matches!(fault, Some(RepositoryFault::Forked(_))) {
         shared.lock().count_event("other clusters refused");
@@ -231,7 +231,7 @@ async fn check_restore_points(shared: &SharedSimulation) {
         return;
     };
     let random_point = shared.lock().choose(&required_restore_points);
-    let process = storage::start_process(shared, AccessRights::Checker);
+    let process = storage::start_process(shared, AccessRights::FaultFreeReader);
     let listed_ranges = restorable_ranges(&process.repository()).await.unwrap();
     let is_listed =
         |target: &&Head| listed_ranges.iter().any(|(first, last)| (first.batch..=last.batch).contains(&target.batch));
@@ -270,7 +270,7 @@ fn inject_random_event(shared: &SharedSimulation, writer: &mut JoinHandle<()>, o
         }
         11..=13 if simulation.started_at.elapsed() > RETENTION => simulation.jump_clock(),
         14..=19 => simulation.apply_random_operator_action(),
-        _ => simulation.endpoints = simulation.choose(&[[Some(0), Some(1)], [Some(1), Some(0)]]),
+        _ => simulation.cluster_index_by_endpoint = simulation.choose(&[[Some(0), Some(1)], [Some(1), Some(0)]]),
     }
 }
 
@@ -278,16 +278,20 @@ fn inject_random_event(shared: &SharedSimulation, writer: &mut JoinHandle<()>, o
 async fn check_recovery(shared: &SharedSimulation) {
     {
         let mut simulation = shared.lock();
-        (simulation.endpoints, simulation.should_restore_at_next_snapshot) = ([Some(0), Some(1)], false);
-        if simulation.clock_jumps == ClockJumps::Local {
+        (simulation.cluster_index_by_endpoint, simulation.should_restore_at_next_snapshot) =
+            ([Some(0), Some(1)], false);
+        if simulation.clock_jump_mode == ClockJumpMode::Local {
             simulation.local_start_ms = START_MS;
         }
     }
-    sleep(PIN_EXPIRY.max(RETENTION) + grace_period(RETENTION) + 4 * PLAN.snapshot_interval).await;
+    sleep(PIN_EXPIRY.max(RETENTION) + grace_period(RETENTION) + 4 * BACKUP_PLAN.snapshot_interval).await;
     check_restore_points(shared).await;
     let mut simulation = shared.lock();
-    let age_ms =
-        simulation.restore_points.values().last().map(|head| simulation.elapsed_ms() - clusters::true_time_ms(head));
+    let age_ms = simulation
+        .restore_points_by_batch
+        .values()
+        .last()
+        .map(|head| simulation.elapsed_ms() - clusters::unskewed_batch_time_ms(head));
     simulation.check_invariant(age_ms.is_some_and(|age_ms| age_ms < 600_000), || "backups have stopped".to_owned());
     let sizes = [("snapshots", 7), ("expired", 4), ("chunks", 24), ("log", 70), ("readers", 0), ("writers", 2)];
     for (directory, count_max) in sizes {
@@ -303,15 +307,15 @@ async fn simulate(seed: u64) -> SharedSimulation {
     let shared = SharedSimulation(Arc::new(Mutex::new(BackupSimulation {
         rng_state: seed,
         started_at: Instant::now(),
-        clock_jumps: [ClockJumps::Local, ClockJumps::Ledger, ClockJumps::BothClocksOnce]
+        clock_jump_mode: [ClockJumpMode::Local, ClockJumpMode::Ledger, ClockJumpMode::BothClocksOnce]
             [usize::try_from(seed % 3).unwrap()],
         local_start_ms: START_MS,
         ledger_start_ms: START_MS,
         storage: ModelStorage::new(),
         clusters: vec![ModelCluster::new(0, seed % 4 == 3)],
-        endpoints: [Some(0); 2],
+        cluster_index_by_endpoint: [Some(0); 2],
         should_restore_at_next_snapshot: false,
-        restore_points: BTreeMap::new(),
+        restore_points_by_batch: BTreeMap::new(),
         violations: Vec::new(),
         event_counts: BTreeMap::new(),
     })));
@@ -368,15 +372,15 @@ fn injected_bugs_are_detected() {
         (Safeguard::SnapshotPins, "a running restore failed"),
         (Safeguard::GracePeriod, "a running restore failed"),
         (Safeguard::Retries, "a running restore failed"),
-        (Safeguard::LedgerClock, "is lost"),
-        (Safeguard::LocalClock, "is lost"),
-        (Safeguard::LongPauseExclusion, "is lost"),
+        (Safeguard::LedgerClockAgeCheck, "is lost"),
+        (Safeguard::LocalClockAgeCheck, "is lost"),
+        (Safeguard::ClockJumpTolerance, "is lost"),
         (Safeguard::WriterLease, "a healthy writer was replaced"),
         (Safeguard::WriterFencing, "two writers"),
         (Safeguard::IncarnationCheck, "two incarnations"),
-        (Safeguard::AncestryCheck, "two histories"),
-        (Safeguard::MembershipCheck, "two histories"),
-        (Safeguard::RecheckAfterSnapshot, "two histories"),
+        (Safeguard::HistoryForkCheck, "two histories"),
+        (Safeguard::MembershipOverlapCheck, "two histories"),
+        (Safeguard::NodeRecheckAfterSnapshot, "two histories"),
     ] {
         DISABLED.set(Some(guard));
         let seed = (0..60).find(|seed| run_seed(*seed).lock().violations.iter().any(|found| found.contains(violation)));

@@ -51,7 +51,7 @@ impl ObjectProtection {
     }
 
     /// Verifies an object and returns its content, or `None` if the object was modified or the name or key is wrong.
-    pub(crate) fn open(&self, name: &str, mut object: Vec<u8>) -> Option<Vec<u8>> {
+    pub(crate) fn verify_and_decode(&self, name: &str, mut object: Vec<u8>) -> Option<Vec<u8>> {
         let (body, trailer) = object.split_last_chunk_mut::<32>()?;
         let length = match self {
             Self::Checksum => (checksum(name, body) == *trailer).then_some(body.len())?,
@@ -85,14 +85,17 @@ mod tests {
             assert_eq!(u64::try_from(object.len() - content.len()), Ok(protection.overhead_bytes()));
             assert_eq!(object.starts_with(&content), readable);
             assert_eq!(object == protection.protect("a", content.clone()), readable, "no key is used twice");
-            assert_eq!(protection.open("a", object.clone()), Some(content.clone()));
-            assert_eq!(protection.open("b", object.clone()), None);
-            assert_eq!(ObjectProtection::Encryption([2; 32]).open("a", object.clone()), None);
+            assert_eq!(protection.verify_and_decode("a", object.clone()), Some(content.clone()));
+            assert_eq!(protection.verify_and_decode("b", object.clone()), None);
+            assert_eq!(ObjectProtection::Encryption([2; 32]).verify_and_decode("a", object.clone()), None);
             for index in 0..object.len() {
                 let mut changed = object.clone();
                 changed[index] ^= 1;
                 assert_eq!(
-                    (protection.open("a", changed), protection.open("a", object[..index].to_vec())),
+                    (
+                        protection.verify_and_decode("a", changed),
+                        protection.verify_and_decode("a", object[..index].to_vec())
+                    ),
                     (None, None)
                 );
             }

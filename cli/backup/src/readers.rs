@@ -19,7 +19,7 @@ use crate::store::CONTACT_TIMEOUT;
 use crate::{Repository, RepositoryFault};
 
 pub(crate) const PINS_DIRECTORY: &str = "readers";
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
+const PIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a reader's deletion lock on a snapshot (its pin) stays valid without renewal. This exceeds a reader's retry
 /// timeout, and leaves time to restart a failed restore.
 pub(crate) const PIN_EXPIRY: Duration = Duration::from_secs(3600);
@@ -49,7 +49,7 @@ impl SnapshotPin {
         let repository_and_pin_name = (repository.clone(), name.clone());
         let renewal = RenewalTask::spawn(async move {
             loop {
-                sleep(RENEWAL_INTERVAL).await;
+                sleep(PIN_RENEWAL_INTERVAL).await;
                 if let Err(fault) = repository_and_pin_name.0.put(&repository_and_pin_name.1, Vec::new()).await {
                     tracing::warn!(%fault, "the snapshot's pin was not renewed: retrying");
                 }
@@ -78,7 +78,7 @@ impl Repository {
         }
         // Read the storage's clock from the modification time of the writer's lease. If there is no lease, for example
         // because the storage is full, the time is unknown and no snapshot pin expires.
-        let now_ms = if self.lease_id.is_some() { Some(self.storage_time_ms().await?) } else { None };
+        let now_ms = if self.writer_lease_id.is_some() { Some(self.storage_time_ms().await?) } else { None };
         for pin in pins {
             let Some([batch, taken_ms, _reader]) = parse_name_numbers(&pin) else { continue };
             // Also expire a snapshot pin whose timestamp is far in the future, because it was written before the

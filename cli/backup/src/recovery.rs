@@ -51,7 +51,7 @@ impl FromStr for RecoveryTarget {
 
 impl RecoveryTarget {
     /// Compares `head` with the target. `Less` means that the head precedes the target.
-    fn compare(self, head: &Head) -> std::cmp::Ordering {
+    fn compare_head_to_target(self, head: &Head) -> std::cmp::Ordering {
         match self {
             Self::Batch(batch) => head.batch.cmp(&batch),
             Self::Time(millis) => head.log_time.unix_millis().cmp(&millis),
@@ -61,7 +61,7 @@ impl RecoveryTarget {
 
 /// Returns the ranges of history that support point-in-time recovery, each as its first and last head.
 pub async fn restorable_ranges(repository: &Repository) -> Result<Vec<(Head, Head)>, RepositoryFault> {
-    let (log, mut ranges) = (repository.list_log().await?, Vec::<(Head, Head)>::new());
+    let (log, mut ranges) = (repository.list_log_objects().await?, Vec::<(Head, Head)>::new());
     for snapshot in repository.snapshots().await? {
         if ranges.last().is_none_or(|(_, last)| last.batch < snapshot.batch)
             && let Some(manifest) = repository.intact_manifest(&snapshot).await?
@@ -81,7 +81,7 @@ pub async fn restorable_ranges(repository: &Repository) -> Result<Vec<(Head, Hea
 ///
 /// # Errors
 /// If the storage fails, or the repository does not cover the target.
-pub async fn recover(
+pub async fn assemble_backup(
     repository: Repository,
     target: Option<RecoveryTarget>,
     from: Option<u64>,
@@ -92,23 +92,23 @@ pub async fn recover(
     let scratch = ScratchDirectory::below(&std::env::temp_dir()).ok();
     let path = scratch.as_ref().map_or_else(std::env::temp_dir, |scratch| scratch.path().join("verify"));
     let manifest = recovery.manifest.clone();
-    let source = RecoverySource { recovery, target, runtime: Handle::current(), _scratch: scratch };
+    let source = RecoverySource { plan: recovery, target, runtime: Handle::current(), _scratch_directory: scratch };
     Ok((Backup::from_source(manifest, Arc::new(source), path), pin))
 }
 
-/// Selects the snapshot and log objects that [`recover`] reads, and pins the snapshot.
+/// Selects the snapshot and log objects that [`assemble_backup`] reads, and pins the snapshot.
 pub(crate) async fn plan_recovery(
     repository: Repository,
     target: Option<RecoveryTarget>,
     from: Option<u64>,
 ) -> Result<(RecoveryPlan, SnapshotPin), RepositoryFault> {
-    let snapshots = repository.readable_snapshots().await?;
+    let snapshots = repository.snapshots_including_expired().await?;
     for snapshot in snapshots.iter().rev().filter(|snapshot| from.is_none_or(|batch| batch == snapshot.batch)) {
-        let Some(manifest) = repository.readable_manifest(snapshot).await? else { continue };
-        if target.is_some_and(|target| target.compare(manifest.head()).is_gt()) {
+        let Some(manifest) = repository.current_or_expired_manifest(snapshot).await? else { continue };
+        if target.is_some_and(|target| target.compare_head_to_target(manifest.head()).is_gt()) {
             continue;
         }
-        let log = repository.list_log().await?;
+        let log = repository.list_log_objects().await?;
         let objects = contiguous_objects_after(&log, snapshot.batch);
         let last_reached_batch = objects.last().map_or(snapshot.batch, |(_, last)| *last);
         let is_uncovered = match target {
@@ -169,7 +169,7 @@ impl RecoveryPlan {
     }
 
     async fn require_snapshot_retained(&self) -> Result<(), RepositoryFault> {
-        if self.repository.readable_snapshots().await?.contains(&self.snapshot) {
+        if self.repository.snapshots_including_expired().await?.contains(&self.snapshot) {
             return Ok(());
         }
         Err(RepositoryFault::NotCovered(format!(
@@ -182,10 +182,10 @@ impl RecoveryPlan {
 
 #[derive(Debug)]
 struct RecoverySource {
-    recovery: RecoveryPlan,
+    plan: RecoveryPlan,
     target: Option<RecoveryTarget>,
     runtime: Handle,
-    _scratch: Option<ScratchDirectory>,
+    _scratch_directory: Option<ScratchDirectory>,
 }
 
 impl BackupSource for RecoverySource {
@@ -193,25 +193,25 @@ impl BackupSource for RecoverySource {
         if offset >= file.length() {
             return Ok(Vec::new());
         }
-        Ok(self.runtime.block_on(self.recovery.read_chunk(file, offset))?)
+        Ok(self.runtime.block_on(self.plan.read_chunk(file, offset))?)
     }
 
     fn lost_policy_changes(&self, restored: &Head) -> Result<LostPolicyChanges, BackupFault> {
-        crate::find_lost_policy_changes(&self.recovery.repository, restored.batch, restored.size, &self.runtime)
+        crate::find_lost_policy_changes(&self.plan.repository, restored.batch, restored.size, &self.runtime)
     }
 
     fn roll_forward(&self, state: &LedgerState, progress: BackupProgressCallback<'_>) -> Result<u64, BackupFault> {
         let is_within_target = |record: &&ledger::batch::BatchRecord| {
-            self.target.is_none_or(|target| target.compare(&record.head).is_le())
+            self.target.is_none_or(|target| target.compare_head_to_target(&record.head).is_le())
         };
-        let (mut bytes, count) = (0, saturating::to_u64(self.recovery.log_objects.len()));
+        let (mut bytes, count) = (0, saturating::to_u64(self.plan.log_objects.len()));
         let mut signatures = 0;
-        for (done, (first, last)) in (1..).zip(self.recovery.log_objects.iter().copied()) {
+        for (done, (first, last)) in (1..).zip(self.plan.log_objects.iter().copied()) {
             let last_applied_batch = state.head().batch;
             if first > last_applied_batch + 1 || self.target == Some(RecoveryTarget::Batch(last_applied_batch)) {
                 break;
             }
-            let object = self.runtime.block_on(self.recovery.log_object((first, last)))?;
+            let object = self.runtime.block_on(self.plan.log_object((first, last)))?;
             let new = object.batches.iter().filter(|record| record.head.batch > last_applied_batch);
             let records: Vec<_> = new.take_while(is_within_target).collect();
             signatures += verify_signatures(&records)?;

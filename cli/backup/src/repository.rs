@@ -16,10 +16,10 @@ use crate::store::{CONTACT_TIMEOUT, ObjectStorage, READER_RETRY_TIMEOUT, with_re
 use crate::{RepositoryFault, StorageSettings, store};
 
 pub(crate) const METADATA_FILE: &str = "repository.json";
-const FORMAT: &str = "seriatim-repository 1";
+const REPOSITORY_FORMAT_ID: &str = "seriatim-repository 1";
 /// The maximum number of objects to delete before checking again that this process still holds the repository's writer
 /// lease.
-const DELETIONS_PER_CHECK_MAX: usize = 256;
+const DELETIONS_PER_LEASE_CHECK_MAX: usize = 256;
 
 /// Identifies a writer's lease on the repository: a sequence number, and a random number that breaks ties between
 /// writers that start at the same time.
@@ -46,7 +46,7 @@ pub struct Repository {
     pub(crate) retry_timeout: Duration,
     /// The id of the writer's exclusive lease, which is checked before every write or deletion. `None` in a reader's
     /// handle.
-    pub(crate) lease_id: Option<LeaseId>,
+    pub(crate) writer_lease_id: Option<LeaseId>,
 }
 
 fn load_protection(key_file: Option<&Path>) -> Result<ObjectProtection, RepositoryFault> {
@@ -60,14 +60,20 @@ async fn write_metadata(objects: &dyn ObjectStorage, protection: &ObjectProtecti
         matches!(protection, ObjectProtection::Encryption(_)),
         hex::encode(protection.protect(METADATA_FILE, Vec::new())),
     );
-    let metadata = RepositoryMetadata { format: FORMAT.to_owned(), encrypted, key_check };
+    let metadata = RepositoryMetadata { format: REPOSITORY_FORMAT_ID.to_owned(), encrypted, key_check };
     let metadata = Bytes::from(format!("{:#}\n", serde_json::json!(metadata)));
     with_retries(CONTACT_TIMEOUT, || objects.store(METADATA_FILE, metadata.clone())).await
 }
 
 impl Repository {
     pub(crate) fn new(objects: Arc<dyn ObjectStorage>, protection: ObjectProtection) -> Self {
-        Self { storage: objects, protection, directory: None, retry_timeout: READER_RETRY_TIMEOUT, lease_id: None }
+        Self {
+            storage: objects,
+            protection,
+            directory: None,
+            retry_timeout: READER_RETRY_TIMEOUT,
+            writer_lease_id: None,
+        }
     }
 
     /// Sets how long a failing storage request is retried. A short timeout suits a reader that can fall back to another
@@ -93,14 +99,14 @@ impl Repository {
     /// # Errors
     /// If there is no repository at `location`, the storage fails, or the key is wrong.
     pub async fn open(location: &str, key_file: Option<&Path>) -> Result<Self, RepositoryFault> {
-        Self::open_with(location, key_file, &StorageSettings::from_environment()).await
+        Self::open_with_settings(location, key_file, &StorageSettings::from_environment()).await
     }
 
     /// Opens an existing repository with the given storage settings.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::open`].
-    pub async fn open_with(
+    pub async fn open_with_settings(
         location: &str,
         key_file: Option<&Path>,
         settings: &StorageSettings,
@@ -116,11 +122,11 @@ impl Repository {
             with_retries(CONTACT_TIMEOUT, || repository.storage.fetch(METADATA_FILE)).await?.ok_or_else(missing)?;
         let metadata: RepositoryMetadata = serde_json::from_slice(&metadata)
             .map_err(|_malformed| RepositoryFault::ObjectCorrupt(METADATA_FILE.to_owned()))?;
-        if metadata.format != FORMAT {
-            return Err(BackupFault::FormatUnknown { found: metadata.format }.into());
+        if metadata.format != REPOSITORY_FORMAT_ID {
+            return Err(BackupFault::FormatUnknown { declared_format: metadata.format }.into());
         }
         let key_matches = hex::decode(metadata.key_check)
-            .is_ok_and(|check| repository.protection.open(METADATA_FILE, check).is_some());
+            .is_ok_and(|check| repository.protection.verify_and_decode(METADATA_FILE, check).is_some());
         let reason = match (metadata.encrypted, key_file) {
             _ if key_matches => return Ok(repository),
             (true, None) => "the repository is encrypted: specify its key with --key-file",
@@ -178,7 +184,7 @@ impl Repository {
     /// # Errors
     /// If the key file cannot be read.
     pub fn is_matching_key(key_file: Option<&Path>, key_check: &[u8]) -> Result<bool, RepositoryFault> {
-        Ok(load_protection(key_file)?.open(METADATA_FILE, key_check.to_vec()).is_some())
+        Ok(load_protection(key_file)?.verify_and_decode(METADATA_FILE, key_check.to_vec()).is_some())
     }
 
     pub(crate) async fn fetch_raw(&self, name: &str) -> Result<Option<Vec<u8>>, RepositoryFault> {
@@ -187,7 +193,7 @@ impl Repository {
 
     /// Fails if the repository has disappeared, for example because its disk was unmounted, or if another process has
     /// taken over as its writer.
-    pub(crate) async fn require_present(&self) -> Result<(), RepositoryFault> {
+    pub(crate) async fn check_metadata_and_lease(&self) -> Result<(), RepositoryFault> {
         if self.fetch_raw(METADATA_FILE).await?.is_none() {
             return Err(RepositoryFault::StoreFailed(format!("{METADATA_FILE} has disappeared")));
         }
@@ -197,7 +203,7 @@ impl Repository {
     pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, RepositoryFault> {
         self.fetch_raw(name)
             .await?
-            .and_then(|object| self.protection.open(name, object))
+            .and_then(|object| self.protection.verify_and_decode(name, object))
             .ok_or_else(|| RepositoryFault::ObjectCorrupt(name.to_owned()))
     }
 
@@ -219,7 +225,7 @@ impl Repository {
     }
 
     /// Lists the objects in `directory` whose names consist of two numbers, and returns the pairs in ascending order.
-    pub(crate) async fn list_numbered(&self, directory: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+    pub(crate) async fn list_numbered_objects(&self, directory: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         let mut pairs: Vec<_> =
             self.list(directory).await?.iter().filter_map(parse_name_numbers::<2>).map(Into::into).collect();
         pairs.sort_unstable();
@@ -227,7 +233,7 @@ impl Repository {
     }
 
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<(), RepositoryFault> {
-        for names in names.chunks(DELETIONS_PER_CHECK_MAX) {
+        for names in names.chunks(DELETIONS_PER_LEASE_CHECK_MAX) {
             let attempt = || async {
                 self.check_lease().await?;
                 self.storage.remove(names).await

@@ -19,17 +19,18 @@ impl HttpConnector for StorageHttpConnector {
         let shuffles_addresses =
             options.get_config_value(&ClientConfigKey::RandomizeAddresses).is_none_or(|it| it != "false");
         let options = self.ca_certificates.iter().cloned().fold(options.clone(), ClientOptions::with_root_certificate);
-        ReqwestConnector::default().connect(&options.with_dns_resolver(Arc::new(Resolver { shuffles_addresses })))
+        ReqwestConnector::default()
+            .connect(&options.with_dns_resolver(Arc::new(StorageDnsResolver { shuffles_addresses })))
     }
 }
 
 #[derive(Debug)]
-struct Resolver {
+struct StorageDnsResolver {
     /// Whether to spread connections over the provider's addresses.
     shuffles_addresses: bool,
 }
 
-impl DnsResolver for Resolver {
+impl DnsResolver for StorageDnsResolver {
     fn resolve(&self, host: &str) -> DnsFuture {
         let (host, shuffles_addresses) = (host.to_owned(), self.shuffles_addresses);
         Box::pin(async move {

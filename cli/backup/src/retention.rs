@@ -25,7 +25,7 @@ pub(crate) const EXPIRED_DIRECTORY: &str = "expired";
 const GRACE_PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The shortest retention period (`--keep`) for which expired snapshots get a grace period before deletion. Shorter
 /// periods are meant for experiments.
-const RETENTION_WITH_GRACE_MIN: Duration = Duration::from_secs(60);
+const GRACE_PERIOD_RETENTION_THRESHOLD: Duration = Duration::from_secs(60);
 /// The maximum plausible difference between the local clock and the ledger's clock.
 const CLOCK_SKEW_MAX_MS: u64 = 3_600_000;
 
@@ -38,7 +38,7 @@ pub(crate) struct ClockReadings {
 
 impl ClockReadings {
     pub(crate) fn earlier_reading_ms(self) -> u64 {
-        match (Safeguard::LocalClock.is_enabled(), Safeguard::LedgerClock.is_enabled()) {
+        match (Safeguard::LocalClockAgeCheck.is_enabled(), Safeguard::LedgerClockAgeCheck.is_enabled()) {
             (true, true) => self.local_ms.min(self.ledger_ms),
             (true, false) => self.local_ms,
             (false, _) => self.ledger_ms,
@@ -52,12 +52,12 @@ pub(crate) fn saturating_millis(duration: Duration) -> u64 {
 
 /// How long a snapshot can still be read after it has expired.
 pub(crate) fn grace_period(retention: Duration) -> Duration {
-    if retention < RETENTION_WITH_GRACE_MIN { Duration::ZERO } else { GRACE_PERIOD_MAX.min(retention / 2) }
+    if retention < GRACE_PERIOD_RETENTION_THRESHOLD { Duration::ZERO } else { GRACE_PERIOD_MAX.min(retention / 2) }
 }
 
 /// Whether the storage accepts new objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StorageSpace {
+pub(crate) enum StorageSpaceStatus {
     Available,
     Full,
 }
@@ -65,14 +65,14 @@ pub(crate) enum StorageSpace {
 /// Computes the age of backup data for retention. If the longest gap between snapshots is unusually long, it is
 /// excluded from the age, because it may be a clock jump.
 #[derive(Debug)]
-struct AgeCalculator {
+struct BackupAgeCalculator {
     now_ms: u64,
     /// The end of the longest pause between snapshots, in milliseconds of Unix time.
-    pause_end_ms: u64,
-    excluded_pause_ms: u64,
+    longest_snapshot_gap_end_ms: u64,
+    excluded_snapshot_gap_ms: u64,
 }
 
-impl AgeCalculator {
+impl BackupAgeCalculator {
     /// Creates an age calculator from the snapshot times.
     ///
     /// The longest gap between snapshots is treated as a clock jump if it is longer than twice `interval` and longer
@@ -86,17 +86,25 @@ impl AgeCalculator {
         let mut pauses: Vec<_> = snapshots_ms.windows(2).map(|pair| (pair[1] - pair[0], pair[1])).collect();
         pauses.sort_unstable();
         let (longest_ms, pause_end_ms) =
-            pauses.pop().filter(|_| Safeguard::LongPauseExclusion.is_enabled()).unwrap_or_default();
+            pauses.pop().filter(|_| Safeguard::ClockJumpTolerance.is_enabled()).unwrap_or_default();
         let usual_ms =
             pauses.pop().map_or(0, |(length_ms, _)| length_ms).max(saturating_millis(interval).saturating_mul(2));
-        Self { now_ms, pause_end_ms, excluded_pause_ms: if longest_ms > usual_ms { longest_ms } else { 0 } }
+        Self {
+            now_ms,
+            longest_snapshot_gap_end_ms: pause_end_ms,
+            excluded_snapshot_gap_ms: if longest_ms > usual_ms { longest_ms } else { 0 },
+        }
     }
 
     /// Returns the cut-off time, in Unix milliseconds, before which data is at least `age` old. A suspected clock jump
     /// does not count towards the age.
     fn cutoff_ms(&self, age: Duration) -> u64 {
         let time_ms = self.now_ms.saturating_sub(saturating_millis(age));
-        if time_ms < self.pause_end_ms { time_ms.saturating_sub(self.excluded_pause_ms) } else { time_ms }
+        if time_ms < self.longest_snapshot_gap_end_ms {
+            time_ms.saturating_sub(self.excluded_snapshot_gap_ms)
+        } else {
+            time_ms
+        }
     }
 }
 
@@ -111,11 +119,11 @@ fn snapshot_time_ms(snapshot: &SnapshotName, manifest: Option<&BackupManifest>, 
 impl Repository {
     /// Removes the data that is not needed to restore any time within the plan's retention period. Returns the number
     /// of snapshots that expired.
-    pub(crate) async fn expire(
+    pub(crate) async fn enforce_retention(
         &self,
         plan: &BackupPlan,
         clocks: ClockReadings,
-        space: StorageSpace,
+        space: StorageSpaceStatus,
     ) -> Result<usize, RepositoryFault> {
         let pinned_snapshots = self.pinned_snapshots().await?;
         let Some(retention) = plan.retention else { return Ok(0) };
@@ -131,9 +139,12 @@ impl Repository {
             let manifest = self.intact_manifest(&snapshot).await?;
             snapshots.push((snapshot, snapshot_time_ms(&snapshot, manifest.as_ref(), clocks), manifest));
         }
-        let times =
-            snapshots.iter().filter(|_| space == StorageSpace::Available).map(|(_, time_ms, _)| *time_ms).collect();
-        let age_calculator = AgeCalculator::new(clocks.earlier_reading_ms(), times, plan.snapshot_interval);
+        let times = snapshots
+            .iter()
+            .filter(|_| space == StorageSpaceStatus::Available)
+            .map(|(_, time_ms, _)| *time_ms)
+            .collect();
+        let age_calculator = BackupAgeCalculator::new(clocks.earlier_reading_ms(), times, plan.snapshot_interval);
         // Retain the last intact snapshot before the retention period, because a restore to the start of that period
         // needs it.
         let old_count =
@@ -143,10 +154,10 @@ impl Repository {
         // Retain snapshots that backfill has not searched yet, because they may hold the only copy of batches that are
         // missing from the archive.
         let unsearched_snapshots = match (plan.log_retention, space) {
-            (Some(_), StorageSpace::Available) => {
+            (Some(_), StorageSpaceStatus::Available) => {
                 self.unsearched_snapshots(
                     self,
-                    &self.missing_batches(plan, &self.list_log().await?, u64::MAX, clocks.local_ms).await?,
+                    &self.missing_batches(plan, &self.list_log_objects().await?, u64::MAX, clocks.local_ms).await?,
                 )
                 .await?
             }
@@ -165,13 +176,13 @@ impl Repository {
             );
         }
         for (snapshot, _, manifest) in &expiring_snapshots {
-            if let Some(manifest) = manifest.as_ref().filter(|_| space == StorageSpace::Available) {
+            if let Some(manifest) = manifest.as_ref().filter(|_| space == StorageSpaceStatus::Available) {
                 let content = [&clocks.ledger_ms.to_le_bytes()[..], manifest.to_json().to_string().as_bytes()].concat();
                 self.put(&snapshot.path_in(EXPIRED_DIRECTORY), content).await?;
             }
             self.delete(vec![snapshot.path()]).await?;
         }
-        let grace = if Safeguard::GracePeriod.is_enabled() && space == StorageSpace::Available {
+        let grace = if Safeguard::GracePeriod.is_enabled() && space == StorageSpaceStatus::Available {
             grace_period(retention)
         } else {
             Duration::ZERO
@@ -197,7 +208,7 @@ impl Repository {
     /// Deletes the file chunks that no snapshot refers to. Returns the batch of the oldest readable snapshot, before
     /// which the log is not needed. This cannot race with a snapshot upload, because both run in the same task.
     async fn delete_unused_chunks(&self) -> Result<Option<u64>, RepositoryFault> {
-        let readable_snapshots = self.readable_snapshots().await?;
+        let readable_snapshots = self.snapshots_including_expired().await?;
         if !self.pinned_snapshots().await?.is_subset(&readable_snapshots) {
             tracing::info!("a reader pinned a snapshot during its deletion, so its files are retained for now");
             return Ok(None);
@@ -226,15 +237,16 @@ impl Repository {
         Ok((u64::from_le_bytes(*expired_at_ms), BackupManifest::read(manifest)?))
     }
 
-    /// Lists all snapshots, including expired ones that are not deleted yet. Like [`Self::readable_manifest`], this
-    /// reads `snapshots/` before `expired/`, so that a manifest that moves concurrently is not missed.
-    pub(crate) async fn readable_snapshots(&self) -> Result<BTreeSet<SnapshotName>, RepositoryFault> {
+    /// Lists all snapshots, including expired ones that are not deleted yet. Like
+    /// [`Self::current_or_expired_manifest`], this reads `snapshots/` before `expired/`, so that a manifest that moves
+    /// concurrently is not missed.
+    pub(crate) async fn snapshots_including_expired(&self) -> Result<BTreeSet<SnapshotName>, RepositoryFault> {
         Ok(self.snapshots().await?.into_iter().chain(self.snapshots_in(EXPIRED_DIRECTORY).await?).collect())
     }
 
     /// Reads a snapshot's manifest, even if the snapshot has expired. Logs a warning and returns `None` if the manifest
     /// is corrupt.
-    pub(crate) async fn readable_manifest(
+    pub(crate) async fn current_or_expired_manifest(
         &self,
         snapshot: &SnapshotName,
     ) -> Result<Option<BackupManifest>, RepositoryFault> {
@@ -271,7 +283,7 @@ mod tests {
             (vec![100], 500, 0),
         ] {
             let age_calculator =
-                AgeCalculator::new(snapshots[snapshots.len() - 1], snapshots.clone(), Duration::from_millis(10));
+                BackupAgeCalculator::new(snapshots[snapshots.len() - 1], snapshots.clone(), Duration::from_millis(10));
             assert_eq!(age_calculator.cutoff_ms(Duration::from_millis(age)), expected, "{snapshots:?}");
         }
     }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::guards::Safeguard;
 use crate::lineage::RepositoryLineage;
 use crate::log::{LogEnd, contiguous_objects_after};
-use crate::retention::{ClockReadings, StorageSpace};
+use crate::retention::{ClockReadings, StorageSpaceStatus};
 use crate::snapshots::read_snapshot_header;
 use crate::source::{BackupNode, NodeReport};
 use crate::store::WRITER_RETRY_TIMEOUT;
@@ -35,7 +35,7 @@ const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::f
 ///
 /// A restore skips duplicates. If the provers lagged by more than this number, they attest the uncovered batches again
 /// after the restore.
-const ATTESTATION_OVERLAP: u64 = 1_000;
+const RECOPIED_ATTESTATION_COUNT: u64 = 1_000;
 
 /// How often backups are taken, and how far back a restore can go.
 #[derive(Debug, Clone, Copy)]
@@ -96,7 +96,7 @@ struct LogCursor {
     end: Option<LogEnd>,
     node_index: usize,
     /// The last signed head that was stored.
-    signed_head: Option<ledger::Head>,
+    last_stored_signed_head: Option<ledger::Head>,
 }
 
 impl<N: BackupNode> BackupJob<N> {
@@ -135,7 +135,7 @@ impl<N: BackupNode> BackupJob<N> {
 
     /// Subscribes to reports of the repository's contents. A report's `key_check` field is empty until the job has
     /// first listed the repository.
-    pub fn watch_contents(&self) -> watch::Receiver<wire::RepositoryReport> {
+    pub fn watch_repository_report(&self) -> watch::Receiver<wire::RepositoryReport> {
         self.repository_report.subscribe()
     }
 
@@ -144,11 +144,11 @@ impl<N: BackupNode> BackupJob<N> {
     ///
     /// # Errors
     /// If the storage fails, or no node of the ledger can confirm the time.
-    pub async fn free_space(&self) -> Result<(), RepositoryFault> {
+    pub async fn reclaim_storage_space(&self) -> Result<(), RepositoryFault> {
         let (_, ledger_ms) =
-            self.with_any_node(0, async |node: &N| Ok(self.verify_node(node).await?.1.time_ms)).await?;
+            self.try_each_node(0, async |node: &N| Ok(self.verify_node(node).await?.1.ledger_time_ms)).await?;
         let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms };
-        let expired_snapshots = self.repository.expire(&self.plan, clocks, StorageSpace::Full).await?;
+        let expired_snapshots = self.repository.enforce_retention(&self.plan, clocks, StorageSpaceStatus::Full).await?;
         self.has_released_reserved_space.store(true, Ordering::Relaxed);
         self.repository.release_reserved_space().await?;
         tracing::warn!(
@@ -205,7 +205,7 @@ impl<N: BackupNode> BackupJob<N> {
         Duration::from_millis(self.clock.unix_millis())
     }
 
-    fn count_failure(&self, part: &str, fault: RepositoryFault) -> Result<(), RepositoryFault> {
+    fn record_failure_unless_fatal(&self, part: &str, fault: RepositoryFault) -> Result<(), RepositoryFault> {
         if matches!(fault, RepositoryFault::Forked(_) | RepositoryFault::SecondWriter(_)) {
             return Err(fault);
         }
@@ -218,7 +218,7 @@ impl<N: BackupNode> BackupJob<N> {
         let snapshots = loop {
             match self.repository.snapshots().await {
                 Ok(snapshots) => break snapshots,
-                Err(fault) => self.count_failure("snapshot", fault)?,
+                Err(fault) => self.record_failure_unless_fatal("snapshot", fault)?,
             }
             sleep(RETRY_BACKOFF.0).await;
         };
@@ -226,15 +226,15 @@ impl<N: BackupNode> BackupJob<N> {
         // which come from a wrong clock.
         let times = snapshots.iter().map(|snapshot| Duration::from_millis(snapshot.taken_at_ms));
         let newest = times.filter(|time| *time <= self.now()).max().unwrap_or_default();
-        self.metrics.send_modify(|metrics| metrics.snapshot_time = newest);
+        self.metrics.send_modify(|metrics| metrics.last_snapshot_started_at = newest);
         loop {
-            let age = self.now().saturating_sub(self.metrics.borrow().snapshot_time);
+            let age = self.now().saturating_sub(self.metrics.borrow().last_snapshot_started_at);
             let _due_or_needed =
                 timeout(self.plan.snapshot_interval.saturating_sub(age), self.snapshot_trigger.notified()).await;
             let mut pause = RETRY_BACKOFF.0;
             while let Err(fault) = self.take_snapshot(&|_, _| {}).await {
                 self.metrics.send_modify(|metrics| metrics.snapshot_storage_failed |= fault.is_storage_failure());
-                self.count_failure("snapshot", fault)?;
+                self.record_failure_unless_fatal("snapshot", fault)?;
                 sleep(pause).await;
                 pause = RETRY_BACKOFF.1.min(2 * pause);
             }
@@ -254,7 +254,7 @@ impl<N: BackupNode> BackupJob<N> {
                     self.snapshot_trigger.notify_waiters();
                 }
                 self.metrics.send_modify(|metrics| metrics.log_storage_failed |= fault.is_storage_failure());
-                self.count_failure("log", fault)?;
+                self.record_failure_unless_fatal("log", fault)?;
             }
             let _due_or_possible = timeout(self.plan.log_interval, self.log_backup_trigger.notified()).await;
         }
@@ -262,7 +262,7 @@ impl<N: BackupNode> BackupJob<N> {
 
     /// Calls `attempt` on each node, starting at index `first`, until a call succeeds. Returns that node's index and
     /// the result.
-    async fn with_any_node<T>(
+    async fn try_each_node<T>(
         &self,
         first: usize,
         mut attempt: impl AsyncFnMut(&N) -> Result<T, RepositoryFault>,
@@ -321,7 +321,7 @@ impl<N: BackupNode> BackupJob<N> {
             Some(lineage) => lineage,
             unknown => unknown.insert(self.repository.lineage().await?),
         };
-        let report = node.report().await?;
+        let report = node.fetch_report().await?;
         lineage.verify_node(node, &report).await?;
         self.has_verified_a_node.store(true, Ordering::Relaxed);
         Ok((guard, report))
@@ -333,7 +333,7 @@ impl<N: BackupNode> BackupJob<N> {
             let is_full = self.plan.retention.is_some() && result.as_ref().is_err_and(RepositoryFault::is_storage_full);
             if is_full {
                 // Free space, including the chunks of the failed snapshot, so that log backups can continue.
-                self.free_space().await?;
+                self.reclaim_storage_space().await?;
             }
             result
         };
@@ -344,30 +344,33 @@ impl<N: BackupNode> BackupJob<N> {
     }
 
     async fn store_snapshot(&self, progress: BackupProgressCallback<'_>) -> Result<SnapshotSummary, RepositoryFault> {
-        self.repository.require_present().await?;
+        self.repository.check_metadata_and_lease().await?;
         let (started, request) = (self.now(), self.repository.snapshot_request().await?);
         tracing::info!("taking a snapshot");
         let open = async |node: &N| {
             let (_, report) = self.verify_node(node).await?;
-            let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms: report.time_ms };
+            let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms: report.ledger_time_ms };
             let mut parts = node.snapshot(request.clone()).await?;
             let begin = read_snapshot_header(&mut parts).await?;
             report.require_incarnation(&begin.incarnation)?;
             Ok((report, clocks.earlier_reading_ms(), begin, parts))
         };
         let (index, (report, taken_ms, begin, parts)) =
-            retry_while_catching_up(async || self.with_any_node(0, &open).await).await?;
-        let (manifest, new_bytes) = self.repository.add_files(begin, parts, taken_ms, progress).await?;
+            retry_while_catching_up(async || self.try_each_node(0, &open).await).await?;
+        let (manifest, new_bytes) = self.repository.store_snapshot_files(begin, parts, taken_ms, progress).await?;
         // Retry until the node has caught up, because sending a snapshot under load can make a node lag.
         let clocks = retry_while_catching_up(async || {
             self.commit_snapshot(&self.nodes[index], &report, &manifest, taken_ms).await
         })
         .await?;
-        self.metrics.send_modify(|metrics| (metrics.snapshot_time, metrics.snapshot_storage_failed) = (started, false));
+        self.metrics.send_modify(|metrics| {
+            (metrics.last_snapshot_started_at, metrics.snapshot_storage_failed) = (started, false)
+        });
         // Report success even if old snapshots cannot be deleted. Otherwise, storage that forbids deletion would make
         // the job retry the snapshot for ever.
-        let expiry_result = self.repository.expire(&self.plan, clocks, StorageSpace::Available).await;
-        let expired_snapshots = expiry_result.or_else(|fault| self.count_failure("expiry", fault).map(|()| 0))?;
+        let expiry_result = self.repository.enforce_retention(&self.plan, clocks, StorageSpaceStatus::Available).await;
+        let expired_snapshots =
+            expiry_result.or_else(|fault| self.record_failure_unless_fatal("expiry", fault).map(|()| 0))?;
         let (batch, bytes) = (manifest.head().batch, manifest.snapshot_manifest().total_bytes());
         tracing::info!(node = manifest.origin().node, batch, bytes, new_bytes, expired_snapshots, "snapshot stored");
         if !self.has_released_reserved_space.load(Ordering::Relaxed)
@@ -388,7 +391,7 @@ impl<N: BackupNode> BackupJob<N> {
         taken_ms: u64,
     ) -> Result<ClockReadings, RepositoryFault> {
         let node_check = async {
-            if !Safeguard::RecheckAfterSnapshot.is_enabled() {
+            if !Safeguard::NodeRecheckAfterSnapshot.is_enabled() {
                 return Ok((self.lineage.lock().await, initial_report.clone()));
             }
             let (guard, report) = self.verify_node(node).await?;
@@ -401,10 +404,10 @@ impl<N: BackupNode> BackupJob<N> {
             let RepositoryFault::Forked(reason) = fault else { return fault };
             Problem::new(ProblemKind::DoubtfulAnswer, format!("discarded a snapshot: {reason}")).into()
         })?;
-        let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms: report.time_ms };
+        let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms: report.ledger_time_ms };
         let mut lineage = guard.take().unwrap_or_default();
         self.repository.record_identity(&mut lineage, &report).await?;
-        self.repository.add_manifest(manifest, taken_ms).await?;
+        self.repository.store_manifest(manifest, taken_ms).await?;
         *guard = Some(lineage.with_head(*manifest.head()));
         Ok(clocks)
     }
@@ -413,8 +416,8 @@ impl<N: BackupNode> BackupJob<N> {
     /// first snapshot exists.
     async fn copy_log(&self, cursor: &mut LogCursor) -> Result<(), RepositoryFault> {
         let started = self.now();
-        self.repository.require_present().await?;
-        let LogCursor { end, signed_head: last_signed, .. } = cursor;
+        self.repository.check_metadata_and_lease().await?;
+        let LogCursor { end, last_stored_signed_head: last_signed, .. } = cursor;
         let copy = async |node: &N| {
             // Read the signed head before the report, so that the copied log includes the signed head's batch.
             let signed = node.signed_head().await?;
@@ -428,7 +431,7 @@ impl<N: BackupNode> BackupJob<N> {
             self.append_skipping_gaps(node, &report, end).await?;
             *guard = Some(lineage.with_head(end.head));
             drop(guard);
-            if self.metrics.borrow().log_backup_time.is_zero() {
+            if self.metrics.borrow().last_log_backup_started_at.is_zero() {
                 // Store the retention setting only after the first log backup, which proves that this process is
                 // backing up the repository's own ledger.
                 if let Some(retention) = self.plan.log_retention {
@@ -437,7 +440,7 @@ impl<N: BackupNode> BackupJob<N> {
                 self.maintenance_trigger.notify_one();
             }
             self.metrics.send_modify(|metrics| {
-                (metrics.log_backup_time, metrics.last_batch) = (started, end.head.batch);
+                (metrics.last_log_backup_started_at, metrics.last_batch) = (started, end.head.batch);
                 metrics.incarnation = report.identity.incarnation.as_slice().try_into().ok();
                 metrics.log_storage_failed = false;
             });
@@ -448,7 +451,7 @@ impl<N: BackupNode> BackupJob<N> {
             }
             self.confirm_archived_batches(node, &report, end).await
         };
-        (cursor.node_index, ()) = self.with_any_node(cursor.node_index, copy).await?;
+        (cursor.node_index, ()) = self.try_each_node(cursor.node_index, copy).await?;
         Ok(())
     }
 
@@ -483,7 +486,7 @@ impl<N: BackupNode> BackupJob<N> {
     /// Finds the position at which the log backup resumes. The search starts at the newest snapshot that the stored log
     /// reaches, and follows the log to its end or first gap. Batches after a gap are copied again.
     async fn find_log_end(&self, node: &N) -> Result<Option<LogEnd>, RepositoryFault> {
-        let log = self.repository.list_log().await?;
+        let log = self.repository.list_log_objects().await?;
         let highest = log.iter().map(|(_, last)| *last).max().unwrap_or_default();
         let snapshots = self.repository.snapshots().await?;
         let from = snapshots.iter().map(|snapshot| snapshot.batch).rfind(|batch| *batch <= highest).unwrap_or(highest);
@@ -503,8 +506,8 @@ impl<N: BackupNode> BackupJob<N> {
             let nearest_attestation = node.attestation_number_near_batch(head.batch).await?;
             return Ok(Some(LogEnd {
                 head,
-                last_attestation_number: nearest_attestation.saturating_sub(ATTESTATION_OVERLAP),
-                failed_write_end: None,
+                last_attestation_number: nearest_attestation.saturating_sub(RECOPIED_ATTESTATION_COUNT),
+                failed_upload_last_batch_and_attestation: None,
             }));
         }
         Ok(None)

@@ -97,9 +97,9 @@ impl StorageSettings {
     ///
     /// # Errors
     /// If the backup process would refuse the location or the settings.
-    pub fn check(&self, location: &str) -> Result<(), StorageSettingsFault> {
+    pub fn validate_for_location(&self, location: &str) -> Result<(), StorageSettingsFault> {
         let bucket = Bucket::from_location(location).map_err(|fault| StorageSettingsFault(fault.to_string()))?;
-        bucket.map_or(Ok(()), |bucket| bucket.check(self))
+        bucket.map_or(Ok(()), |bucket| bucket.validate_settings(self))
     }
 
     fn get(&self, name: &str) -> Option<&str> {

@@ -59,7 +59,7 @@ impl Repository {
 
     pub(crate) async fn snapshots_in(&self, directory: &str) -> Result<Vec<SnapshotName>, RepositoryFault> {
         Ok(self
-            .list_numbered(directory)
+            .list_numbered_objects(directory)
             .await?
             .into_iter()
             .map(|(batch, taken_ms)| SnapshotName { batch, taken_at_ms: taken_ms })
@@ -112,7 +112,7 @@ impl Repository {
 
     /// Stores the files of a node's snapshot. Returns the manifest, which is not stored yet, and the number of bytes
     /// added.
-    pub(crate) async fn add_files(
+    pub(crate) async fn store_snapshot_files(
         &self,
         begin: wire::BackupBegin,
         mut parts: SnapshotStream,
@@ -126,7 +126,7 @@ impl Repository {
             (0..).zip(manifest.snapshot_manifest().files()).filter(|(_, file)| !is_stored(file)).collect();
         let (mut stored_bytes, total) = (0, new_files.iter().map(|(_, file)| file.length()).sum());
         for (file_index, file) in new_files {
-            self.add_file(file_index, file, &mut parts).await?;
+            self.store_snapshot_file(file_index, file, &mut parts).await?;
             stored_bytes += file.length();
             progress(stored_bytes, total);
         }
@@ -134,7 +134,7 @@ impl Repository {
     }
 
     /// Completes a snapshot by storing its manifest, after checking that all its files are present.
-    pub(crate) async fn add_manifest(&self, manifest: &BackupManifest, taken_ms: u64) -> Result<(), RepositoryFault> {
+    pub(crate) async fn store_manifest(&self, manifest: &BackupManifest, taken_ms: u64) -> Result<(), RepositoryFault> {
         // Check that all chunks still exist, because another process may have deleted some since the upload.
         let is_stored = self.stored_file_predicate().await?;
         if let Some(missing) = manifest.snapshot_manifest().files().iter().find(|file| !is_stored(file)) {
@@ -146,7 +146,7 @@ impl Repository {
 
     /// Stores one file as chunks. The last chunk is written only if the file's hash matches, so a file with all its
     /// chunks is known to be correct.
-    async fn add_file(
+    async fn store_snapshot_file(
         &self,
         file_index: u32,
         file: &FileEntry,

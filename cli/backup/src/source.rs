@@ -36,7 +36,7 @@ pub struct NodeReport {
     /// The identity of the node's cluster.
     pub identity: ClusterIdentity,
     /// The ledger's clock, in milliseconds of Unix time.
-    pub time_ms: u64,
+    pub ledger_time_ms: u64,
 }
 
 impl NodeReport {
@@ -57,7 +57,7 @@ pub trait BackupNode {
     /// Returns the node's address, for use in log and error messages.
     fn address(&self) -> &str;
     /// Returns the node's state after the node has caught up with its cluster.
-    async fn report(&self) -> Result<NodeReport, Problem>;
+    async fn fetch_report(&self) -> Result<NodeReport, Problem>;
     /// Streams batches, starting at `from_batch`.
     async fn stream_batches(&self, from_batch: u64) -> Result<BatchRecordStream, Problem>;
     /// Returns a page of attestations, starting at number `from`. The page is empty only if there are no more
@@ -70,9 +70,9 @@ pub trait BackupNode {
     /// Returns the node's current head if a majority of the voters sign it promptly.
     async fn signed_head(&self) -> Result<Option<SignedHead>, Problem>;
     /// Returns the root hashes of the requested Merkle subtrees that the node still retains.
-    async fn subtrees(&self, requested: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem>;
+    async fn subtree_hashes(&self, requested: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem>;
     /// Returns which of the ledger's batches are proved, and which are archived.
-    async fn coverage(&self) -> Result<ProofCoverage, Problem>;
+    async fn proof_coverage(&self) -> Result<ProofCoverage, Problem>;
     /// Reports to the ledger which batches and attestations the archive has stored.
     async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem>;
 }

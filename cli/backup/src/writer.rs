@@ -30,7 +30,7 @@ use crate::store::{WRITER_RETRY_TIMEOUT, with_retries};
 use crate::{Repository, RepositoryFault};
 
 pub(crate) const WRITERS_DIRECTORY: &str = "writers";
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a writer's lease stays valid without renewal. This allows several renewals to fail before the writer is
 /// replaced.
 pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(20);
@@ -54,7 +54,7 @@ struct LeaseContent {
 pub struct WriterLease {
     repository: Repository,
     id: LeaseId,
-    renewal: RenewalTask,
+    renewal_task: RenewalTask,
     _lock: Option<File>,
 }
 
@@ -82,23 +82,27 @@ impl WriterLease {
         };
         let id = (repository.wait_for_previous_lease(&content).await?.saturating_add(1), next_u64(&OsEntropy));
         with_retries(repository.retry_timeout, || repository.store_lease(id, &content).boxed()).await?;
-        repository.lease_id = Some(id);
+        repository.writer_lease_id = Some(id);
         let renewal = RenewalTask::spawn(repository.clone().run_lease_renewal(id, content));
-        let earlier_leases: Vec<_> =
-            repository.list_numbered(WRITERS_DIRECTORY).await?.into_iter().filter(|lease| *lease < id).collect();
+        let earlier_leases: Vec<_> = repository
+            .list_numbered_objects(WRITERS_DIRECTORY)
+            .await?
+            .into_iter()
+            .filter(|lease| *lease < id)
+            .collect();
         if earlier_leases.iter().any(|(number, _)| *number == id.0) {
             // Wait for one lease duration, because a competing writer that started at the same time may have a request
             // in flight.
             sleep(LEASE_DURATION).await;
         }
-        repository.require_present().await?;
+        repository.check_metadata_and_lease().await?;
         // Delete the earlier writers' leases. Ignore errors, because the storage may forbid deletion and superseded
         // leases are harmless.
         drop(repository.storage.remove(&earlier_leases.into_iter().map(lease_path).collect::<Vec<_>>()).await);
         if let Some(directory) = &repository.directory {
             remove_unfinished_uploads(directory);
         }
-        Ok(Self { repository, id, renewal, _lock: lock })
+        Ok(Self { repository, id, renewal_task: renewal, _lock: lock })
     }
 
     /// Returns a repository handle whose writes and deletions fail once another writer has taken over.
@@ -109,9 +113,9 @@ impl WriterLease {
     /// Marks the lease as released, so that a new writer can start immediately. The lease object is not deleted,
     /// because an older lease would then become valid again. If the release fails, the lease expires.
     pub async fn release(self) {
-        drop(self.renewal);
+        drop(self.renewal_task);
         let released_lease = LeaseContent { released: true, ..LeaseContent::default() };
-        drop(timeout(RENEWAL_INTERVAL, self.repository.renew_lease(self.id, &released_lease)).await);
+        drop(timeout(LEASE_RENEWAL_INTERVAL, self.repository.renew_lease(self.id, &released_lease)).await);
     }
 }
 
@@ -156,7 +160,9 @@ impl Repository {
     /// Checks that no other process has taken over this handle's writer lease, if it has one. The request is not
     /// retried.
     pub(crate) async fn check_lease(&self) -> Result<(), RepositoryFault> {
-        let Some(own_lease) = self.lease_id.filter(|_| Safeguard::WriterFencing.is_enabled()) else { return Ok(()) };
+        let Some(own_lease) = self.writer_lease_id.filter(|_| Safeguard::WriterFencing.is_enabled()) else {
+            return Ok(());
+        };
         let leases = self.storage.list_objects(WRITERS_DIRECTORY).await?;
         match leases.iter().filter_map(parse_name_numbers::<2>).map(LeaseId::from).max() {
             Some(highest) if highest == own_lease => Ok(()),
@@ -174,7 +180,8 @@ impl Repository {
     /// time.
     pub(crate) async fn storage_time_ms(&self) -> Result<i64, RepositoryFault> {
         let leases = self.list(WRITERS_DIRECTORY).await?;
-        let own_lease = leases.iter().find(|lease| parse_name_numbers::<2>(lease).map(LeaseId::from) == self.lease_id);
+        let own_lease =
+            leases.iter().find(|lease| parse_name_numbers::<2>(lease).map(LeaseId::from) == self.writer_lease_id);
         let missing_lease = || RepositoryFault::StoreFailed("the writer's claim has disappeared".to_owned());
         Ok(own_lease.ok_or_else(missing_lease)?.last_modified.timestamp_millis())
     }
@@ -192,7 +199,7 @@ impl Repository {
                 Err(TryLockError::WouldBlock) => sleep(POLL_INTERVAL).await,
             }
         }
-        let highest = self.list_numbered(WRITERS_DIRECTORY).await?.pop().unwrap_or_default();
+        let highest = self.list_numbered_objects(WRITERS_DIRECTORY).await?.pop().unwrap_or_default();
         Err(RepositoryFault::SecondWriter(self.describe_lease_holder(highest).await))
     }
 
@@ -206,7 +213,7 @@ impl Repository {
         let content = self
             .fetch_raw(&lease_path(lease))
             .await?
-            .and_then(|object| self.protection.open(&lease_path(lease), object));
+            .and_then(|object| self.protection.verify_and_decode(&lease_path(lease), object));
         Ok(content.and_then(|content| serde_json::from_slice(&content).ok()).unwrap_or_default())
     }
 
@@ -215,7 +222,7 @@ impl Repository {
     async fn wait_for_previous_lease(&self, own_lease: &LeaseContent) -> Result<u64, RepositoryFault> {
         let mut observed_lease = None;
         loop {
-            let Some(highest) = self.list_numbered(WRITERS_DIRECTORY).await?.pop() else { return Ok(0) };
+            let Some(highest) = self.list_numbered_objects(WRITERS_DIRECTORY).await?.pop() else { return Ok(0) };
             let content = self.read_lease(highest).await?;
             let is_unlocked = own_lease.locked_by.is_some() && own_lease.locked_by == content.locked_by;
             if content.released || is_unlocked || !Safeguard::WriterLease.is_enabled() {
@@ -252,13 +259,13 @@ impl Repository {
     }
 
     async fn run_lease_renewal(self, id: LeaseId, mut content: LeaseContent) {
-        let mut pause = RENEWAL_INTERVAL;
+        let mut pause = LEASE_RENEWAL_INTERVAL;
         loop {
             sleep(pause).await;
             content.renewals += 1;
             // Time out each renewal, so that one hanging request cannot let the lease expire.
-            let renewal_result = timeout(RENEWAL_INTERVAL, self.renew_lease(id, &content)).await;
-            pause = if renewal_result.is_err() { Duration::ZERO } else { RENEWAL_INTERVAL };
+            let renewal_result = timeout(LEASE_RENEWAL_INTERVAL, self.renew_lease(id, &content)).await;
+            pause = if renewal_result.is_err() { Duration::ZERO } else { LEASE_RENEWAL_INTERVAL };
             if !matches!(renewal_result, Ok(Ok(()))) {
                 tracing::debug!(renewed = ?renewal_result, "the writer's claim was not renewed");
             }

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 pub use chart::{Chart, ChartLine};
 pub use load::render_load_report;
 
-const STYLE: &str = "\
+const STYLESHEET: &str = "\
 body { font: 15px/1.5 system-ui, sans-serif; color: #1f2328; background: #fff; max-width: 1120px; margin: 2rem auto; padding: 0 1.5rem; }
 h1 { font-size: 1.5rem; margin: 0; } h2 { font-size: 1.05rem; margin: 0 0 .25rem; }
 p.about { color: #59636e; margin: .25rem 0 1.25rem; }
@@ -34,8 +34,8 @@ impl HtmlPage {
     pub fn new(title: &str, subtitle: &str) -> Self {
         let mut page =
             Self { body: format!("<h1>{}</h1>\n<p class=\"about\">{}</p>\n", escape(title), escape(subtitle)) };
-        if crate::IS_QUICK_BUILD {
-            page.push(format_args!("<p class=\"about\">{}</p>\n", escape(crate::QUICK_BUILD_NOTE)));
+        if crate::IS_DEBUG_BUILD {
+            page.append_html(format_args!("<p class=\"about\">{}</p>\n", escape(crate::DEBUG_BUILD_WARNING)));
         }
         page
     }
@@ -43,14 +43,14 @@ impl HtmlPage {
     /// Adds the overall result, in green if `passed` and otherwise in red.
     pub fn add_verdict(&mut self, passed: bool, text: &str) {
         let class = if passed { "good" } else { "bad" };
-        self.push(format_args!("<p class=\"{class}\">{}</p>\n", escape(text)));
+        self.append_html(format_args!("<p class=\"{class}\">{}</p>\n", escape(text)));
     }
 
     /// Adds a table with a name and its value in each row.
     pub fn add_summary_table(&mut self, facts: &[(&str, String)]) {
         self.body.push_str("<table>\n");
         for (name, value) in facts {
-            self.push(format_args!("<tr><th>{}</th><td>{}</td></tr>\n", escape(name), escape(value)));
+            self.append_html(format_args!("<tr><th>{}</th><td>{}</td></tr>\n", escape(name), escape(value)));
         }
         self.body.push_str("</table>\n");
     }
@@ -66,7 +66,7 @@ impl HtmlPage {
     }
 
     fn add_table(&mut self, class: &str, heading: &str, column_names: &[&str], rows: &[Vec<String>]) {
-        self.push(format_args!("<div class=\"wide\"><h2>{}</h2><table class=\"{class}\">\n", escape(heading)));
+        self.append_html(format_args!("<div class=\"wide\"><h2>{}</h2><table class=\"{class}\">\n", escape(heading)));
         self.add_row("th", column_names);
         for row in rows {
             self.add_row("td", row);
@@ -76,24 +76,27 @@ impl HtmlPage {
 
     fn add_row(&mut self, cell: &str, values: &[impl AsRef<str>]) {
         let cells: String = values.iter().map(|value| format!("<{cell}>{}</{cell}>", escape(value.as_ref()))).collect();
-        self.push(format_args!("<tr>{cells}</tr>\n"));
+        self.append_html(format_args!("<tr>{cells}</tr>\n"));
     }
 
     /// Adds charts side by side, omitting any chart that has no data.
     pub fn add_charts(&mut self, charts: &[Chart]) {
         self.body.push_str("<div class=\"charts\">\n");
         for chart in charts.iter().filter(|chart| !chart.is_empty()) {
-            self.push(format_args!("<section><h2>{}</h2><div class=\"legend\">", escape(&chart.title)));
+            self.append_html(format_args!("<section><h2>{}</h2><div class=\"legend\">", escape(&chart.title)));
             for (line, color) in chart.colored_lines() {
                 let color = chart::css_color(color);
-                self.push(format_args!("<span><i style=\"border-color:{color}\"></i>{}</span>", escape(&line.name)));
+                self.append_html(format_args!(
+                    "<span><i style=\"border-color:{color}\"></i>{}</span>",
+                    escape(&line.name)
+                ));
             }
-            self.push(format_args!("</div>\n{}</section>\n", chart.to_svg()));
+            self.append_html(format_args!("</div>\n{}</section>\n", chart.to_svg()));
         }
         self.body.push_str("</div>\n");
     }
 
-    fn push(&mut self, text: std::fmt::Arguments<'_>) {
+    fn append_html(&mut self, text: std::fmt::Arguments<'_>) {
         self.body.write_fmt(text).expect("writing to memory cannot fail");
     }
 
@@ -102,7 +105,7 @@ impl HtmlPage {
     pub fn finish(self, title: &str) -> String {
         format!(
             "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{}</title>\n\
-             <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n<style>\n{STYLE}</style></head>\n\
+             <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n<style>\n{STYLESHEET}</style></head>\n\
              <body>\n{}</body></html>\n",
             escape(title),
             self.body

@@ -24,7 +24,7 @@ pub mod audit;
 pub mod proofs;
 
 /// Whether this is the lightly optimised build with debug assertions that `./demo` and `./test` use.
-pub const IS_QUICK_BUILD: bool = cfg!(debug_assertions);
+pub const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
 /// The warning that is shown with measurements from a lightly optimised build, which is slower than a release build.
-pub const QUICK_BUILD_NOTE: &str =
+pub const DEBUG_BUILD_WARNING: &str =
     "This is the quick build, which is slower than a release build. For benchmarks, use `scripts/build-optimised`.";

@@ -9,7 +9,7 @@ use ledger::{AssetType, Quantity, TransactionId};
 use tokio::time::{Instant, sleep_until};
 
 use crate::meter::Meter;
-use crate::preload::preload;
+use crate::preload::preload_outputs;
 use crate::processes::{self, MonitoredProcess};
 use crate::report::Report;
 use crate::schedule::ArrivalSchedule;
@@ -42,7 +42,7 @@ pub struct LoadOptions {
     /// The number of signing policies to create before the run, for additional parties that do not trade.
     pub preloaded_policy_count: u64,
     /// How long the load runs before the measurement starts. The warm-up is excluded from the results.
-    pub warm_up: Duration,
+    pub warm_up_duration: Duration,
     /// The length of the measured period, which follows the warm-up.
     pub duration: Duration,
 }
@@ -52,13 +52,13 @@ pub struct LoadOptions {
 pub enum LoadFault {
     /// The client configuration is invalid.
     #[error(transparent)]
-    Client(#[from] ConfigurationFault),
+    ClientConfiguration(#[from] ConfigurationFault),
     /// The ledger did not accept the transactions that prepare the load.
     #[error("before the load: {0}")]
-    Trade(#[from] TradeFault),
+    WorkloadSetup(#[from] TradeFault),
     /// A task panicked, which is a bug in the load generator.
     #[error(transparent)]
-    Task(#[from] tokio::task::JoinError),
+    TaskPanicked(#[from] tokio::task::JoinError),
 }
 
 /// The transactions and asset supply that a benchmark run created. The final audit checks the ledger against them.
@@ -103,7 +103,7 @@ impl LoadOptions {
         if self.preloaded_output_count > 0 {
             let progress = |issued| observer.on_preload_progress("outputs", issued, self.preloaded_output_count);
             let mut preload_summary =
-                preload(&setup_client, self.trade.run_id, self.preloaded_output_count, &progress).await?;
+                preload_outputs(&setup_client, self.trade.run_id, self.preloaded_output_count, &progress).await?;
             summary.acknowledged_transactions.append(&mut preload_summary.acknowledged_transactions);
             summary.supply.push(preload_summary.supply);
         }
@@ -116,12 +116,12 @@ impl LoadOptions {
         let market = TradingWorkload::set_up(&setup_client, self.trade).await?;
         observer.on_load_started();
         let begin = Instant::now();
-        let measured_from = begin + self.warm_up;
-        let duration = self.warm_up + self.duration;
-        meter.set_window(measured_from, self.duration);
+        let measured_from = begin + self.warm_up_duration;
+        let duration = self.warm_up_duration + self.duration;
+        meter.set_measured_interval(measured_from, self.duration);
         let trading_task =
             tokio::spawn(run_trading(market, connections, Arc::clone(meter), self.arrival_model, begin, duration));
-        let metrics = processes::sample(monitored, measured_from, self.duration).await;
+        let metrics = processes::sample_resource_usage(monitored, measured_from, self.duration).await;
         let mut trading_summary = trading_task.await?;
         meter.fill_report(report, self.duration.as_secs_f64());
         report.timeline = meter.timeline();

@@ -13,13 +13,13 @@ use hdrhistogram::Histogram;
 use seams::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::report::{Latency, OfferedLoad, PerSecondMetrics, Report, u64_to_f64};
+use crate::report::{LatencyPercentiles, OfferedLoad, PerSecondMetrics, Report, u64_to_f64};
 
 /// The longest latency that is recorded exactly, in microseconds: ten minutes.
 const LATENCY_MICROS_MAX: u64 = 600_000_000;
 /// The precision of the latency histograms, in significant digits. The first value applies to the whole run, and the
 /// second to the many per-second histograms.
-const SIGNIFICANT_DIGITS: (u8, u8) = (3, 2);
+const HISTOGRAM_SIGNIFICANT_DIGITS: (u8, u8) = (3, 2);
 
 /// Records the counts and latencies of one benchmark run. A progress display can read them while the workers are
 /// recording.
@@ -27,7 +27,7 @@ const SIGNIFICANT_DIGITS: (u8, u8) = (3, 2);
 pub struct Meter {
     /// The meter that aggregates all runs. It receives every count except the offered load.
     parent: Option<Arc<Meter>>,
-    window: OnceLock<MeasuredInterval>,
+    measured_interval: OnceLock<MeasuredInterval>,
     created_at: Instant,
     /// The number of committed settlements, including those outside the measurement window.
     pub settlement_count: AtomicU64,
@@ -42,8 +42,8 @@ struct MeasuredInterval {
 
 #[derive(Debug)]
 struct MeterState {
-    total: PeriodStatistics,
-    per_second: Vec<PeriodStatistics>,
+    overall_statistics: PeriodStatistics,
+    statistics_by_second: Vec<PeriodStatistics>,
     rejections_by_reason: BTreeMap<String, u64>,
 }
 
@@ -52,9 +52,9 @@ struct MeterState {
 struct PeriodStatistics {
     settlement_count: u64,
     transaction_count: u64,
-    refused_count: u64,
-    offered_count: u64,
-    pushed_back_count: u64,
+    refused_submission_count: u64,
+    scheduled_settlement_count: u64,
+    pushed_back_settlement_count: u64,
     settlement_latency: Histogram<u64>,
     transaction_latency: Histogram<u64>,
 }
@@ -62,13 +62,13 @@ struct PeriodStatistics {
 impl Default for Meter {
     fn default() -> Self {
         let state = MeterState {
-            total: PeriodStatistics::new(SIGNIFICANT_DIGITS.0),
-            per_second: Vec::new(),
+            overall_statistics: PeriodStatistics::new(HISTOGRAM_SIGNIFICANT_DIGITS.0),
+            statistics_by_second: Vec::new(),
             rejections_by_reason: BTreeMap::new(),
         };
         Self {
             parent: None,
-            window: OnceLock::new(),
+            measured_interval: OnceLock::new(),
             created_at: Instant::now(),
             settlement_count: AtomicU64::new(0),
             state: Mutex::new(state),
@@ -85,8 +85,8 @@ impl Meter {
 
     /// Sets the measurement window, which starts at `begin` and lasts for `length`. Later calls have no effect. Without
     /// a window, all events are measured.
-    pub fn set_window(&self, begin: Instant, length: Duration) {
-        self.window.get_or_init(|| MeasuredInterval { starts_at: begin, length });
+    pub fn set_measured_interval(&self, begin: Instant, length: Duration) {
+        self.measured_interval.get_or_init(|| MeasuredInterval { starts_at: begin, length });
     }
 
     /// Counts a committed transaction that was submitted at `started_at`.
@@ -114,39 +114,39 @@ impl Meter {
     /// Counts a transaction that no node accepted.
     pub fn record_refusal(&self) {
         self.parent.iter().for_each(|parent| parent.record_refusal());
-        self.update_counts(Instant::now(), |counts| counts.refused_count += 1);
+        self.update_counts(Instant::now(), |counts| counts.refused_submission_count += 1);
     }
 
     /// Counts settlements that were scheduled to start at `due`.
-    pub fn record_offered(&self, count: u64, due: Instant) {
-        self.update_counts(due, |counts| counts.offered_count += count);
+    pub fn record_scheduled_settlements(&self, count: u64, due: Instant) {
+        self.update_counts(due, |counts| counts.scheduled_settlement_count += count);
     }
 
     /// Counts settlements that were scheduled for `due` but could not start.
-    pub fn record_pushed_back(&self, count: u64, due: Instant) {
-        self.update_counts(due, |counts| counts.pushed_back_count += count);
+    pub fn record_pushed_back_settlements(&self, count: u64, due: Instant) {
+        self.update_counts(due, |counts| counts.pushed_back_settlement_count += count);
     }
 
     /// Returns the latency percentiles of the settlements recorded so far.
-    pub fn settlement_latency(&self) -> Latency {
-        percentiles(&self.state.lock().total.settlement_latency)
+    pub fn settlement_latency(&self) -> LatencyPercentiles {
+        percentiles(&self.state.lock().overall_statistics.settlement_latency)
     }
 
     /// Returns the settlement latencies for each period of `period_seconds`, grouped by completion time.
     #[must_use]
-    pub fn settlement_latencies(&self, period_seconds: usize) -> Vec<Latency> {
+    pub fn settlement_latency_per_period(&self, period_seconds: usize) -> Vec<LatencyPercentiles> {
         let merged_percentiles = |seconds: &[PeriodStatistics]| {
-            let mut merged_histogram = PeriodStatistics::new(SIGNIFICANT_DIGITS.1).settlement_latency;
+            let mut merged_histogram = PeriodStatistics::new(HISTOGRAM_SIGNIFICANT_DIGITS.1).settlement_latency;
             seconds.iter().for_each(|second| merged_histogram += &second.settlement_latency);
             percentiles(&merged_histogram)
         };
-        self.state.lock().per_second.chunks(period_seconds.max(1)).map(merged_percentiles).collect()
+        self.state.lock().statistics_by_second.chunks(period_seconds.max(1)).map(merged_percentiles).collect()
     }
 
     /// Writes the measurements into `report`. `seconds` is the measured duration, from which rates are computed.
     pub fn fill_report(&self, report: &mut Report, seconds: f64) {
         let state = self.state.lock();
-        let counts = &state.total;
+        let counts = &state.overall_statistics;
         let per_second = |count: u64| if seconds > 0.0 { u64_to_f64(count) / seconds } else { 0.0 };
         report.seconds = seconds;
         report.settlements_committed = counts.settlement_count;
@@ -156,11 +156,11 @@ impl Meter {
         report.settlement_latency_ms = percentiles(&counts.settlement_latency);
         report.transaction_latency_ms = percentiles(&counts.transaction_latency);
         report.rejected = state.rejections_by_reason.clone();
-        report.refused = counts.refused_count;
-        report.offered = (counts.offered_count > 0).then(|| OfferedLoad {
-            settlements: counts.offered_count,
-            settlements_per_second: per_second(counts.offered_count),
-            pushed_back: counts.pushed_back_count,
+        report.refused = counts.refused_submission_count;
+        report.offered = (counts.scheduled_settlement_count > 0).then(|| OfferedLoad {
+            settlements: counts.scheduled_settlement_count,
+            settlements_per_second: per_second(counts.scheduled_settlement_count),
+            pushed_back: counts.pushed_back_settlement_count,
         });
     }
 
@@ -191,14 +191,14 @@ impl Meter {
 
     /// Returns the metrics for each second of the measurement.
     pub fn timeline(&self) -> Vec<PerSecondMetrics> {
-        self.state.lock().per_second.iter().map(PeriodStatistics::metrics).collect()
+        self.state.lock().statistics_by_second.iter().map(PeriodStatistics::metrics).collect()
     }
 
     /// Returns the number of whole seconds from the start of the measurement window to `at`, or `None` if `at` is
     /// outside the window.
-    fn seconds_into_window(&self, at: Instant) -> Option<usize> {
+    fn seconds_into_measurement(&self, at: Instant) -> Option<usize> {
         let window = self
-            .window
+            .measured_interval
             .get()
             .copied()
             .unwrap_or(MeasuredInterval { starts_at: self.created_at, length: Duration::MAX });
@@ -209,9 +209,9 @@ impl Meter {
     /// Updates the run's total counters, and the counters of the second that contains `at`, by calling `add`. Does
     /// nothing if `at` is outside the measurement window.
     fn update_counts(&self, at: Instant, add: impl Fn(&mut PeriodStatistics)) {
-        if let Some(second) = self.seconds_into_window(at) {
+        if let Some(second) = self.seconds_into_measurement(at) {
             let mut state = self.state.lock();
-            add(&mut state.total);
+            add(&mut state.overall_statistics);
             add(state.statistics_for_second(second));
         }
     }
@@ -223,10 +223,10 @@ impl Meter {
         let micros = now.saturating_duration_since(started_at).as_micros();
         let latency = u64::try_from(micros).unwrap_or(LATENCY_MICROS_MAX).min(LATENCY_MICROS_MAX);
         let mut state = self.state.lock();
-        if self.seconds_into_window(started_at).is_some() {
-            histogram(&mut state.total).saturating_record(latency);
+        if self.seconds_into_measurement(started_at).is_some() {
+            histogram(&mut state.overall_statistics).saturating_record(latency);
         }
-        if let Some(second) = self.seconds_into_window(now) {
+        if let Some(second) = self.seconds_into_measurement(now) {
             histogram(state.statistics_for_second(second)).saturating_record(latency);
         }
     }
@@ -234,10 +234,10 @@ impl Meter {
 
 impl MeterState {
     fn statistics_for_second(&mut self, index: usize) -> &mut PeriodStatistics {
-        while self.per_second.len() <= index {
-            self.per_second.push(PeriodStatistics::new(SIGNIFICANT_DIGITS.1));
+        while self.statistics_by_second.len() <= index {
+            self.statistics_by_second.push(PeriodStatistics::new(HISTOGRAM_SIGNIFICANT_DIGITS.1));
         }
-        &mut self.per_second[index]
+        &mut self.statistics_by_second[index]
     }
 }
 
@@ -248,9 +248,9 @@ impl PeriodStatistics {
         Self {
             settlement_count: 0,
             transaction_count: 0,
-            refused_count: 0,
-            offered_count: 0,
-            pushed_back_count: 0,
+            refused_submission_count: 0,
+            scheduled_settlement_count: 0,
+            pushed_back_settlement_count: 0,
             settlement_latency: histogram(),
             transaction_latency: histogram(),
         }
@@ -260,19 +260,19 @@ impl PeriodStatistics {
         PerSecondMetrics {
             settlements: self.settlement_count,
             transactions: self.transaction_count,
-            refused: self.refused_count,
-            offered: self.offered_count,
-            pushed_back: self.pushed_back_count,
+            refused: self.refused_submission_count,
+            offered: self.scheduled_settlement_count,
+            pushed_back: self.pushed_back_settlement_count,
             settlement_latency_ms: percentiles(&self.settlement_latency),
             transaction_latency_ms: percentiles(&self.transaction_latency),
         }
     }
 }
 
-fn percentiles(histogram: &Histogram<u64>) -> Latency {
+fn percentiles(histogram: &Histogram<u64>) -> LatencyPercentiles {
     let quantile_ms = |quantile: f64| micros_to_millis(histogram.value_at_quantile(quantile));
     let max = if histogram.is_empty() { 0.0 } else { micros_to_millis(histogram.max()) };
-    Latency { p50: quantile_ms(0.50), p95: quantile_ms(0.95), p99: quantile_ms(0.99), max }
+    LatencyPercentiles { p50: quantile_ms(0.50), p95: quantile_ms(0.95), p99: quantile_ms(0.99), max }
 }
 
 fn micros_to_millis(micros: u64) -> f64 {
@@ -289,7 +289,7 @@ mod tests {
     async fn counts_are_attributed_to_completion_time_and_latencies_to_start_time() {
         let meter = Meter::default();
         let begin = Instant::now() + Duration::from_secs(1);
-        meter.set_window(begin, WINDOW);
+        meter.set_measured_interval(begin, WINDOW);
         let before = Instant::now();
         tokio::time::advance(Duration::from_millis(1_500)).await;
         meter.record_settlements(2, before); // Started before the window and completed inside it: counted, but no latency is recorded.
@@ -311,12 +311,12 @@ mod tests {
     async fn offered_load_is_counted_by_scheduled_start() {
         let meter = Meter::default();
         let begin = Instant::now();
-        meter.set_window(begin, WINDOW);
+        meter.set_measured_interval(begin, WINDOW);
         for second in 0..5 {
-            meter.record_offered(10, begin + Duration::from_secs(second));
+            meter.record_scheduled_settlements(10, begin + Duration::from_secs(second));
         }
-        meter.record_pushed_back(10, begin + Duration::from_secs(2));
-        meter.record_pushed_back(10, begin + Duration::from_secs(4));
+        meter.record_pushed_back_settlements(10, begin + Duration::from_secs(2));
+        meter.record_pushed_back_settlements(10, begin + Duration::from_secs(4));
         let mut report = Report::default();
         meter.fill_report(&mut report, WINDOW.as_secs_f64());
         let offered = report.offered.expect("something was offered");

@@ -8,9 +8,9 @@ use ledger::{AssetType, Contract, Origin, OutcomeRecord, Party};
 
 /// Derives a party's key from the run id and the party's name.
 #[must_use]
-pub fn derive_party_key(run: u64, name: &str) -> Key {
+pub fn derive_party_key(run_id: u64, name: &str) -> Key {
     let mut hasher = blake3::Hasher::new_derive_key("seriatim workload party");
-    hasher.update(&run.to_le_bytes());
+    hasher.update(&run_id.to_le_bytes());
     hasher.update(name.as_bytes());
     Key::from_seed(*hasher.finalize().as_bytes())
 }

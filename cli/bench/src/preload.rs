@@ -35,7 +35,7 @@ pub struct PreloadSummary {
 ///
 /// # Panics
 /// Does not panic, because the asset symbol is a valid constant.
-pub async fn preload(
+pub async fn preload_outputs(
     client: &Client,
     run: u64,
     outputs: u64,
@@ -61,7 +61,7 @@ pub async fn preload(
             }
             let transaction = builder.prepare()?.sign(&issuer)?.finish()?;
             submitted_outputs += count;
-            in_flight.push(issue(client, &submitter, transaction, count));
+            in_flight.push(commit_issuance(client, &submitter, transaction, count));
         }
         if let Some(issued) = in_flight.next().await {
             let (transaction, count) = issued?;
@@ -73,7 +73,7 @@ pub async fn preload(
     Ok(summary)
 }
 
-async fn issue(
+async fn commit_issuance(
     client: &Client,
     submitter: &Submitter,
     transaction: SignedTransaction,

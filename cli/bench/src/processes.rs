@@ -13,7 +13,7 @@ use crate::report::{ProcessMetrics, ProcessSample, Report, ResourceUsage, u64_to
 /// Time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of the blocks in which stat(2) reports a file's disk usage, in bytes.
-const BLOCK_BYTES: u64 = 512;
+const STAT_BLOCK_BYTES: u64 = 512;
 
 /// The role under which node processes are reported.
 pub const NODE_ROLE: &str = "nodes";
@@ -22,7 +22,7 @@ pub const VALIDATOR_ROLE: &str = "validators";
 /// The role under which prover processes are reported.
 pub const PROVER_ROLE: &str = "provers";
 /// The role and the name of the process that generates the load.
-pub const LOAD_GENERATOR: &str = "load generator";
+pub const LOAD_GENERATOR_ROLE: &str = "load generator";
 
 /// A process whose resource usage is measured.
 #[derive(Debug, Clone)]
@@ -41,12 +41,21 @@ impl MonitoredProcess {
     /// Describes the current process, which is the load generator.
     #[must_use]
     pub fn load_generator() -> Self {
-        Self { name: LOAD_GENERATOR.to_owned(), role: LOAD_GENERATOR, pid: std::process::id(), data_directory: None }
+        Self {
+            name: LOAD_GENERATOR_ROLE.to_owned(),
+            role: LOAD_GENERATOR_ROLE,
+            pid: std::process::id(),
+            data_directory: None,
+        }
     }
 }
 
 /// Samples the processes from `begin` for `duration`. A process that has exited gets no further samples.
-pub async fn sample(monitored: &[MonitoredProcess], begin: Instant, duration: Duration) -> Vec<ProcessMetrics> {
+pub async fn sample_resource_usage(
+    monitored: &[MonitoredProcess],
+    begin: Instant,
+    duration: Duration,
+) -> Vec<ProcessMetrics> {
     let mut metrics: Vec<ProcessMetrics> = monitored
         .iter()
         .map(|process| ProcessMetrics {
@@ -117,7 +126,7 @@ fn deduplicated_disk_bytes(directory: &Path, seen_inodes: &mut BTreeSet<u64>) ->
     let Ok(entries) = std::fs::read_dir(directory) else { return 0 };
     let sizes = entries.flatten().map(|entry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => deduplicated_disk_bytes(&entry.path(), seen_inodes),
-        Ok(metadata) if seen_inodes.insert(metadata.ino()) => metadata.blocks() * BLOCK_BYTES,
+        Ok(metadata) if seen_inodes.insert(metadata.ino()) => metadata.blocks() * STAT_BLOCK_BYTES,
         Ok(_) | Err(_) => 0,
     });
     sizes.sum()
@@ -131,12 +140,12 @@ mod tests {
     async fn only_running_processes_are_sampled() {
         let exited = MonitoredProcess { name: "gone".to_owned(), role: NODE_ROLE, pid: u32::MAX, data_directory: None };
         let monitored = [MonitoredProcess::load_generator(), exited];
-        let metrics = sample(&monitored, Instant::now(), Duration::ZERO).await;
+        let metrics = sample_resource_usage(&monitored, Instant::now(), Duration::ZERO).await;
         assert_eq!(metrics.iter().map(|process| process.samples.len()).collect::<Vec<_>>(), [1, 0]);
         let mut report = Report { transactions_committed: 4, ..Report::default() };
         fill_report(&mut report, &monitored, metrics);
         let resources = report.resources.expect("they were filled in");
-        assert!(resources.rss_peak_bytes[LOAD_GENERATOR] > 0);
+        assert!(resources.rss_peak_bytes[LOAD_GENERATOR_ROLE] > 0);
         assert_eq!(resources.cpu_seconds["gone"].to_bits(), 0.0_f64.to_bits());
     }
 }

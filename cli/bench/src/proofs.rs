@@ -13,7 +13,7 @@ use seams::sync::Mutex;
 use seams::{Clock, SystemClock};
 use tokio::time::{Instant, sleep};
 
-use crate::report::{Latency, ProofMetrics, Report, u64_to_f64};
+use crate::report::{LatencyPercentiles, ProofMetrics, Report, u64_to_f64};
 
 /// How long the provers may take to reach the last batch after the load has stopped.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,15 +21,15 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The arrival time of attestations, keyed by their last batch. If several provers attest a batch, the first arrival is
 /// recorded.
 #[derive(Debug, Clone, Default)]
-pub struct AttestationTimes(Arc<Mutex<BTreeMap<u64, u64>>>);
+pub struct AttestationArrivalTimes(Arc<Mutex<BTreeMap<u64, u64>>>);
 
-impl AttestationTimes {
+impl AttestationArrivalTimes {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
         self.0.lock()
     }
 
     /// Records attestations as they arrive. Runs until it is dropped or aborted.
-    pub async fn watch(self, client: Client) {
+    pub async fn record_arrivals(self, client: Client) {
         let mut from = 1;
         loop {
             if let Ok(mut attestations) = client.watch_attestations(from).await {
@@ -52,7 +52,7 @@ pub async fn audit_proofs(
     client: &Client,
     provers: &[Party],
     start: Option<Replay>,
-    arrivals: &AttestationTimes,
+    arrivals: &AttestationArrivalTimes,
     progress: impl Fn(u64, u64),
     report: &mut Report,
 ) {
@@ -141,7 +141,7 @@ async fn await_provers(client: &Client) -> Result<(), String> {
 
 /// Returns the percentiles of the attestation lag, in milliseconds and in batches. A batch's lag ends when the first
 /// attestation that covers it arrives.
-fn attestation_lags(arrivals: &BTreeMap<u64, u64>, log_times: &BTreeMap<u64, LogTime>) -> [Latency; 2] {
+fn attestation_lags(arrivals: &BTreeMap<u64, u64>, log_times: &BTreeMap<u64, LogTime>) -> [LatencyPercentiles; 2] {
     let (mut millis, mut batches) = (Vec::new(), Vec::new());
     // Log times never decrease, so a binary search of this list finds the ledger's newest batch at any time.
     let times: Vec<(u64, u64)> = log_times.iter().map(|(batch, time)| (time.unix_millis(), *batch)).collect();
@@ -162,11 +162,11 @@ fn attestation_lags(arrivals: &BTreeMap<u64, u64>, log_times: &BTreeMap<u64, Log
     [percentiles(millis), percentiles(batches)]
 }
 
-fn percentiles(mut values: Vec<u64>) -> Latency {
+fn percentiles(mut values: Vec<u64>) -> LatencyPercentiles {
     values.sort_unstable();
     let percentile =
         |percent: usize| values.get(values.len().saturating_sub(1) * percent / 100).map_or(0.0, |it| u64_to_f64(*it));
-    Latency { p50: percentile(50), p95: percentile(95), p99: percentile(99), max: percentile(100) }
+    LatencyPercentiles { p50: percentile(50), p95: percentile(95), p99: percentile(99), max: percentile(100) }
 }
 
 #[cfg(test)]
@@ -184,6 +184,6 @@ mod tests {
         // The attestation up to batch 4 arrives before the attestation up to batch 2.
         let [millis, batches] = attestation_lags(&[(2, 350), (4, 300)].into(), &times);
         assert_eq!((millis.p50, millis.max, batches.max), (0.0, 200.0, 2.0));
-        assert_eq!(attestation_lags(&BTreeMap::new(), &times), [Latency::default(); 2]);
+        assert_eq!(attestation_lags(&BTreeMap::new(), &times), [LatencyPercentiles::default(); 2]);
     }
 }

@@ -11,7 +11,7 @@ use crate::sustained::SustainedThroughput;
 
 /// Percentiles of a latency, in milliseconds unless stated otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
-pub struct Latency {
+pub struct LatencyPercentiles {
     /// The median latency.
     pub p50: f64,
     /// The 95th percentile latency.
@@ -49,9 +49,9 @@ pub struct PerSecondMetrics {
     /// The number of scheduled settlements that could not start.
     pub pushed_back: u64,
     /// The latency percentiles of the settlements that completed in this second, in milliseconds.
-    pub settlement_latency_ms: Latency,
+    pub settlement_latency_ms: LatencyPercentiles,
     /// The latency percentiles of the transactions that completed in this second, in milliseconds.
-    pub transaction_latency_ms: Latency,
+    pub transaction_latency_ms: LatencyPercentiles,
 }
 
 /// The resources that the processes used during the measurement.
@@ -102,9 +102,9 @@ pub struct ProofMetrics {
     /// The number of attestations with the verdict "inconclusive".
     pub inconclusive: u64,
     /// Milliseconds from a batch's log time to the arrival of its attestation.
-    pub attestation_lag_ms: Latency,
+    pub attestation_lag_ms: LatencyPercentiles,
     /// The number of newer batches that the ledger had applied by the time a batch's attestation arrived.
-    pub attestation_lag_batches: Latency,
+    pub attestation_lag_batches: LatencyPercentiles,
     /// The number of proof cache hits: proof obligations whose structure (pattern) had already been proved.
     pub pattern_hits: u64,
     /// The number of proof cache misses: proof obligations whose structure (pattern) had to be proved for the first
@@ -116,7 +116,7 @@ pub struct ProofMetrics {
 
 /// Statistics of the transaction dependency graph of a replayed Bitcoin block.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
-pub struct GraphShape {
+pub struct TransactionGraphStatistics {
     /// The number of transactions in the Bitcoin block, including the coinbase.
     pub transactions: usize,
     /// The number of inputs of the block's transactions, excluding the coinbase.
@@ -155,9 +155,9 @@ pub struct Report {
     pub transactions_per_second: f64,
     /// The end-to-end latency of settlements, in milliseconds. Timing starts when the first transaction is built (in an
     /// open loop, at the scheduled start), and ends with the outcome of the settling transaction.
-    pub settlement_latency_ms: Latency,
+    pub settlement_latency_ms: LatencyPercentiles,
     /// The time from submitting a transaction to receiving its outcome.
-    pub transaction_latency_ms: Latency,
+    pub transaction_latency_ms: LatencyPercentiles,
     /// Counts of rejected transactions, keyed by error code and name.
     pub rejected: BTreeMap<String, u64>,
     /// The number of transactions that no node accepted, and that therefore had no effect.
@@ -212,7 +212,7 @@ pub struct Report {
     pub processes: Vec<ProcessMetrics>,
     /// The dependency graph statistics of the replayed block, if the workload replays one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub graph: Option<GraphShape>,
+    pub graph: Option<TransactionGraphStatistics>,
     /// The provers' metrics, if the cluster had provers.
     #[serde(flatten)]
     pub proofs: Option<ProofMetrics>,

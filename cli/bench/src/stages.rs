@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::report::{PerSecondMetrics, Report, u64_to_f64, usize_to_f64};
 
 /// The length of each period for which stage times are reported, in seconds.
-pub const PERIOD_SECONDS: usize = 60;
+pub const SAMPLE_PERIOD_SECONDS: usize = 60;
 /// The label for CPU time that belongs to no pipeline stage, such as HTTP/2 processing.
 const OTHER_STAGE: &str = "other";
 /// The pipeline stages that process one item at a time. Every commit or proof must go through these stages.
@@ -46,7 +46,7 @@ pub struct MinuteBreakdown {
 /// Parses the cumulative stage times from a process's Prometheus metrics. Returns `None` if the process does not export
 /// them.
 #[must_use]
-pub fn parse(metrics: &str) -> Option<BTreeMap<String, StageTimes>> {
+pub fn parse_stage_times(metrics: &str) -> Option<BTreeMap<String, StageTimes>> {
     let value = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
     let (mut stages, mut unattributed_cpu) = (BTreeMap::new(), value("process_cpu_seconds_total")?);
     for stage in seams::stages::Stage::ALL.iter().map(|stage| stage.name()) {
@@ -72,7 +72,7 @@ pub fn summarise_minutes(report: &Report, samples: &[StageTimesByProcess], cores
     };
     let mut minutes = Vec::new();
     for ((boundaries, timeline), first_second) in
-        samples.windows(2).zip(report.timeline.chunks(PERIOD_SECONDS)).zip((0..).step_by(PERIOD_SECONDS))
+        samples.windows(2).zip(report.timeline.chunks(SAMPLE_PERIOD_SECONDS)).zip((0..).step_by(SAMPLE_PERIOD_SECONDS))
     {
         let (seconds, processes) = (usize_to_f64(timeline.len()), stage_time_deltas(&boundaries[0], &boundaries[1]));
         let machine_load =

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use serde::Serialize;
 
-use crate::processes::LOAD_GENERATOR;
+use crate::processes::LOAD_GENERATOR_ROLE;
 use crate::report::{PerSecondMetrics, ProcessSample, Report, u64_to_f64, usize_to_f64};
 
 /// The length of the baseline period at the start of the run, in seconds.
@@ -35,7 +35,7 @@ impl SustainedThroughput {
     /// settled in one of the two periods.
     #[must_use]
     pub fn from_report(report: &Report) -> Option<Self> {
-        let samples = &report.processes.iter().find(|process| process.role == LOAD_GENERATOR)?.samples;
+        let samples = &report.processes.iter().find(|process| process.role == LOAD_GENERATOR_ROLE)?.samples;
         let seconds = report.timeline.len();
         let last_from = seconds.checked_sub(FINAL_PERIOD_SECONDS).filter(|from| *from >= BASELINE_PERIOD_SECONDS)?;
         let baseline_period = PeriodThroughput::from_timeline(&report.timeline, samples, 0..BASELINE_PERIOD_SECONDS)?;
@@ -92,7 +92,7 @@ mod tests {
             cpu_seconds += u64_to_f64(settlements) * millis / 1_000.0;
             samples.push(ProcessSample { seconds: usize_to_f64(second) + 0.01, cpu_seconds, rss_bytes: 0 });
         }
-        report.processes.push(ProcessMetrics { name: String::new(), role: LOAD_GENERATOR.to_owned(), samples });
+        report.processes.push(ProcessMetrics { name: String::new(), role: LOAD_GENERATOR_ROLE.to_owned(), samples });
         report
     }
 

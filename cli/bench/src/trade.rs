@@ -1,7 +1,8 @@
 //! Runs settlements between many pairs of parties. Each pair settles sequentially, and all pairs run concurrently.
 //!
-//! A settlement takes one transaction or two ([`SettlementSteps`]). The parties swap roles after every settlement, and
-//! each transaction merges its signers' positions, so the number of unspent outputs does not grow during a run.
+//! A settlement takes one transaction or two ([`TransactionsPerSettlement`]). The parties swap roles after every
+//! settlement, and each transaction merges its signers' positions, so the number of unspent outputs does not grow
+//! during a run.
 //!
 //! In a closed loop, each pair starts its next settlement as soon as the last one has ended. In an open loop, settlements are
 //! due at a fixed rate, and each is done by a pair that is idle.
@@ -31,11 +32,11 @@ const INITIAL_BALANCE: i128 = 1_000_000_000_000;
 /// The number of outputs in each transaction that issues the initial balances.
 const OUTPUTS_PER_ISSUANCE: usize = 200;
 /// The maximum number of problems to report, because many pairs often fail for the same reason.
-const PROBLEMS_MAX: usize = 20;
+const REPORTED_PROBLEMS_MAX: usize = 20;
 
 /// The number of transactions that a settlement takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SettlementSteps {
+pub enum TransactionsPerSettlement {
     /// A settlement takes one transaction, which both parties sign. Exchanging the signatures takes no time, because
     /// both parties run in one process.
     OneTransaction,
@@ -49,7 +50,7 @@ pub struct TradeOptions {
     /// The number of pairs of parties that trade concurrently, which limits the number of settlements in flight.
     pub pair_count: usize,
     /// Whether each settlement takes one transaction or two.
-    pub steps: SettlementSteps,
+    pub transactions_per_settlement: TransactionsPerSettlement,
     /// The number of settlements that are combined in one transaction.
     pub settlements_per_transaction: usize,
     /// Whether the same party takes part in every settlement.
@@ -68,13 +69,13 @@ pub enum TradeFault {
     Refused(Problem),
     /// No node responded.
     #[error("{0}")]
-    Problem(#[from] Problem),
+    RequestFailed(#[from] Problem),
     /// A transaction could not be built, which is a bug in the load generator.
     #[error(transparent)]
-    Build(#[from] BuildFault),
+    TransactionBuild(#[from] BuildFault),
     /// A transaction could not be signed, which is a bug in the load generator.
     #[error(transparent)]
-    Sign(#[from] SignatureFault),
+    Signing(#[from] SignatureFault),
     /// The ledger did not commit a transaction that should have been valid.
     #[error("{0} was not committed: {1}")]
     NotCommitted(&'static str, String),
@@ -85,7 +86,7 @@ pub enum TradeFault {
 pub struct TradingWorkload {
     options: TradeOptions,
     pairs: Vec<TradingPair>,
-    assets: Vec<(AssetType, Quantity)>,
+    asset_supplies: Vec<(AssetType, Quantity)>,
 }
 
 /// The results of the trading workload, which the report and the final audit use.
@@ -106,10 +107,11 @@ pub struct TradingSummary {
 impl TradeFault {
     /// Converts a refusal of a settlement's second transaction into a general error. `Refused` would wrongly imply that
     /// nothing happened, although the proposal has committed.
-    fn after_committed_proposal(self) -> Self {
+    fn map_refusal_to_failure(self) -> Self {
         match self {
-            Self::Refused(problem) => Self::Problem(problem),
-            other @ (Self::Problem(_) | Self::Build(_) | Self::Sign(_) | Self::NotCommitted(..)) => other,
+            Self::Refused(problem) => Self::RequestFailed(problem),
+            other
+            @ (Self::RequestFailed(_) | Self::TransactionBuild(_) | Self::Signing(_) | Self::NotCommitted(..)) => other,
         }
     }
 }
@@ -134,15 +136,18 @@ impl TradingWorkload {
             (0..options.pair_count).map(|pair| TradingPair::new(&options, pair)).collect();
         let mut acknowledged_ids = Vec::new();
         if options.policy_algorithm.is_some() {
-            let parties: BTreeMap<_, _> =
-                pairs.iter().flat_map(|pair| &pair.sides).map(|side| (side.key.party(), side.key.clone())).collect();
+            let parties: BTreeMap<_, _> = pairs
+                .iter()
+                .flat_map(|pair| &pair.sides)
+                .map(|side| (side.party_keys.party(), side.party_keys.clone()))
+                .collect();
             set_policies(client, parties.into_values(), &|_| ()).await?;
         }
         for (side, issuer) in issuers.iter().enumerate() {
             for chunk in pairs.chunks_mut(OUTPUTS_PER_ISSUANCE) {
                 let mut builder = client.begin().await?;
                 for pair in chunk.iter() {
-                    builder.issue(assets[side], pair.sides[side].key.party(), Quantity::new(INITIAL_BALANCE));
+                    builder.issue(assets[side], pair.sides[side].party_keys.party(), Quantity::new(INITIAL_BALANCE));
                 }
                 let transaction = builder.prepare()?.sign(issuer)?.finish()?;
                 let outcome = client.submit(&transaction).await;
@@ -151,7 +156,7 @@ impl TradingWorkload {
                 };
                 acknowledged_ids.push(transaction.id());
                 for (pair, output) in chunk.iter_mut().zip(created_outputs(&transaction, &record)) {
-                    pair.sides[side].positions[side].push(output);
+                    pair.sides[side].unspent_outputs_by_asset[side].push(output);
                 }
             }
         }
@@ -160,12 +165,12 @@ impl TradingWorkload {
         }
         let count = i128::try_from(options.pair_count).expect("pairs fit in memory");
         let supply = Quantity::new(INITIAL_BALANCE * count);
-        Ok(Self { options, pairs, assets: assets.map(|asset| (asset, supply)).to_vec() })
+        Ok(Self { options, pairs, asset_supplies: assets.map(|asset| (asset, supply)).to_vec() })
     }
 
     /// Returns all trading parties, with the two parties of each pair next to each other.
     pub fn parties(&self) -> Vec<Party> {
-        self.pairs.iter().flat_map(|pair| &pair.sides).map(|side| side.key.party()).collect()
+        self.pairs.iter().flat_map(|pair| &pair.sides).map(|side| side.party_keys.party()).collect()
     }
 
     /// Runs a closed loop, in which every pair settles repeatedly until `stop` is set.
@@ -224,13 +229,13 @@ impl TradingWorkload {
                 client: client.clone(),
                 submitter: Submitter::start(client, SubmitterOptions::default()),
                 meter: Arc::clone(meter),
-                assets: [self.assets[0].0, self.assets[1].0],
-                steps: self.options.steps,
+                assets: [self.asset_supplies[0].0, self.asset_supplies[1].0],
+                transactions_per_settlement: self.options.transactions_per_settlement,
                 settlements_per_transaction: self.options.settlements_per_transaction,
                 unknown_outcome_count: Arc::clone(&unknown_outcomes),
             })
         };
-        let supply = self.assets.clone();
+        let supply = self.asset_supplies.clone();
         let summary = TradingSummary {
             acknowledged_transactions: Vec::new(),
             supply,
@@ -244,7 +249,7 @@ impl TradingWorkload {
 
 impl TradingSummary {
     fn record_problem(&mut self, problem: &dyn std::fmt::Display) {
-        if self.problems.len() < PROBLEMS_MAX {
+        if self.problems.len() < REPORTED_PROBLEMS_MAX {
             self.problems.push(problem.to_string());
         }
     }

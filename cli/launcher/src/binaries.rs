@@ -15,7 +15,7 @@ pub const SERIATIM_BINARY_VARIABLE: &str = "SERIATIM_PROGRAM";
 
 /// Finds a binary in the current executable's directory or on the `PATH`.
 #[must_use]
-pub fn find(name: &str) -> Option<PathBuf> {
+pub fn find_binary(name: &str) -> Option<PathBuf> {
     let executable = env::current_exe().ok().and_then(|executable| executable.canonicalize().ok());
     let executable_directory = executable.as_deref().and_then(Path::parent).map(Path::to_owned);
     let on_path = env::var_os("PATH");
@@ -38,5 +38,5 @@ pub fn seriatim_binary_path() -> io::Result<PathBuf> {
             "{SERIATIM_BINARY} was not found in the same directory as {HARNESS_BINARY} or on the PATH"
         ))
     };
-    configured_path.or_else(|| find(SERIATIM_BINARY)).ok_or_else(missing)
+    configured_path.or_else(|| find_binary(SERIATIM_BINARY)).ok_or_else(missing)
 }

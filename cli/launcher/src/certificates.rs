@@ -17,17 +17,17 @@ pub(crate) struct Certificates {
 }
 
 /// The validity period of a local cluster's certificates, which are reissued whenever the cluster starts.
-const VALIDITY: Duration = Duration::from_secs(365 * 86_400);
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 86_400);
 /// The subdirectory for the certificates.
-const SUBDIRECTORY: &str = "tls";
+const TLS_SUBDIRECTORY: &str = "tls";
 
 impl Certificates {
     pub(crate) fn create(directory: &Path) -> Result<Self, LocalClusterFault> {
-        let directory = directory.join(SUBDIRECTORY);
+        let directory = directory.join(TLS_SUBDIRECTORY);
         let authority = Authority::open_or_create(&directory)?;
-        let operator = authority.issue(Role::Operator, &[], VALIDITY, &directory, "operator")?;
+        let operator = authority.issue(Role::Operator, &[], CERTIFICATE_VALIDITY, &directory, "operator")?;
         // Issue a certificate for the user's client applications.
-        authority.issue(Role::Client, &[], VALIDITY, &directory, "client")?;
+        authority.issue(Role::Client, &[], CERTIFICATE_VALIDITY, &directory, "client")?;
         let identity = TlsIdentity::calling(operator.files.clone())?;
         Ok(Self { authority, operator_certificate: operator, identity })
     }
@@ -36,7 +36,7 @@ impl Certificates {
     pub(crate) fn issue_for_process(&self, role: Role, name: &str) -> Result<Vec<String>, LocalClusterFault> {
         let directory = self.authority.certificate_path();
         let directory = directory.parent().unwrap_or(Path::new("."));
-        let issued_certificate = self.authority.issue(role, &[], VALIDITY, directory, name)?;
+        let issued_certificate = self.authority.issue(role, &[], CERTIFICATE_VALIDITY, directory, name)?;
         Ok(tls_flags(&issued_certificate.files))
     }
 }

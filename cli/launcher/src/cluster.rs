@@ -57,14 +57,17 @@ impl LocalCluster {
     /// # Errors
     /// If a process fails to start or exits, or the cluster is not ready in time.
     pub async fn start(options: &LocalClusterOptions) -> Result<Self, LocalClusterFault> {
-        Self::start_with(options, &ExtraArguments::default()).await
+        Self::start_with_arguments(options, &ExtraArguments::default()).await
     }
 
     /// Starts a cluster whose processes get additional arguments.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::start`].
-    pub async fn start_with(options: &LocalClusterOptions, extra: &ExtraArguments) -> Result<Self, LocalClusterFault> {
+    pub async fn start_with_arguments(
+        options: &LocalClusterOptions,
+        extra: &ExtraArguments,
+    ) -> Result<Self, LocalClusterFault> {
         Self::launch(options, extra, None).await
     }
 
@@ -82,10 +85,10 @@ impl LocalCluster {
         }
         let mut nodes = vec!["--preferred-leaders=1".to_owned()];
         nodes.extend(topology.rtt_max_ms().map(|millis| format!("--max-rtt-ms={millis}")));
-        let extra = ExtraArguments { nodes, ..ExtraArguments::default() };
+        let extra = ExtraArguments { for_nodes: nodes, ..ExtraArguments::default() };
         let (cluster, started) =
             (Self::launch(options, &extra, Some(Relay::new(topology.clone()))).await?, Instant::now());
-        while cluster.leader().await != Some(0) {
+        while cluster.leader_index().await != Some(0) {
             if started.elapsed() > START_TIMEOUT {
                 return Err(LocalClusterFault::Timeout(
                     "the election of node 1",
@@ -112,7 +115,7 @@ impl LocalCluster {
         let binary = binaries::seriatim_binary_path().map_err(io_fault("finding the binary to start"))?;
         let mut cluster = Self::empty(directory, is_temporary, binary);
         cluster.relay = relay;
-        if options.tls {
+        if options.uses_tls {
             cluster.certificates = Some(Certificates::create(&cluster.directory)?);
         }
         let keys = cluster.configure_processes(options, extra)?;
@@ -255,7 +258,7 @@ impl LocalCluster {
     }
 
     /// The leader's position in the list of nodes, if there is a leader.
-    pub async fn leader(&self) -> Option<usize> {
+    pub async fn leader_index(&self) -> Option<usize> {
         let views = self.status().await;
         let is_leader = |view: &PolledNodeStatus| view.status.as_ref().is_some_and(|status| status.role == "leader");
         views.iter().position(is_leader)
@@ -345,7 +348,7 @@ fn spawn_at_site(
 ) -> Result<(), LocalClusterFault> {
     spawn(binary, process)?;
     if let Some((relay, child)) = relay.zip(process.child.as_ref()) {
-        relay.register_process(child.id(), position);
+        relay.assign_process_to_site(child.id(), position);
     }
     Ok(())
 }

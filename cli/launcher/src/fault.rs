@@ -15,7 +15,7 @@ pub enum LocalClusterFault {
     },
     /// A process exited unexpectedly.
     #[error("{name} exited ({status}); last lines of its log {log_path}:\n{log_tail}")]
-    Exited {
+    ProcessExited {
         /// The name of the process.
         name: String,
         /// The process's exit status.
@@ -30,16 +30,16 @@ pub enum LocalClusterFault {
     Timeout(&'static str, Duration, String),
     /// The cluster cannot be set up as requested. The message gives the remedy.
     #[error("{0}")]
-    Refused(String),
+    SetupRefused(String),
     /// The key of a validator or prover could not be read or written.
     #[error(transparent)]
-    Key(#[from] client::KeyFault),
+    KeyFile(#[from] client::KeyFault),
     /// A client could not be created.
     #[error(transparent)]
-    Client(#[from] client::ConfigurationFault),
+    ClientConfiguration(#[from] client::ConfigurationFault),
     /// The certificates could not be created.
     #[error(transparent)]
-    Authority(#[from] tls::AuthorityFault),
+    CertificateAuthority(#[from] tls::AuthorityFault),
     /// The certificates could not be used.
     #[error(transparent)]
     Tls(#[from] client::TlsFault),

@@ -13,9 +13,9 @@ pub struct LocalClusterOptions {
     /// has proved it.
     pub prover_count: usize,
     /// The ledger's name.
-    pub name: String,
+    pub ledger_name: String,
     /// Whether to secure all connections with TLS, using a CA that is generated for the cluster.
-    pub tls: bool,
+    pub uses_tls: bool,
     /// Whether to use the default ports of the Compose files if they are free. Commands then find the cluster without
     /// flags, and a restart uses the same addresses.
     pub prefers_default_ports: bool,
@@ -28,7 +28,7 @@ pub struct LocalClusterOptions {
 #[derive(Debug, Clone, Default)]
 pub struct ExtraArguments {
     /// Additional command line arguments for every node.
-    pub nodes: Vec<String>,
+    pub for_nodes: Vec<String>,
     /// Additional command line arguments for every validator.
-    pub validators: Vec<String>,
+    pub for_validators: Vec<String>,
 }

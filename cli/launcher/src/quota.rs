@@ -19,7 +19,7 @@ impl CpuQuota {
     /// Limits a running process to this percentage of one core.
     pub(crate) fn apply(pid: u32, percent: u16) -> Result<Self, LocalClusterFault> {
         Self::create(Path::new(CGROUP_MOUNT), pid, percent).map_err(|error| {
-            LocalClusterFault::Refused(format!(
+            LocalClusterFault::SetupRefused(format!(
                 "cannot set a CPU quota under {CGROUP_MOUNT}: {error}. Run as root on a host with the cgroup CPU controller \
                  enabled, or omit --cpu-quota"
             ))

@@ -15,7 +15,7 @@ pub(crate) const HEALTHY_VALIDATOR_STATE: &str = "healthy";
 #[derive(Debug, Clone)]
 pub struct PolledNodeStatus {
     /// The node id, starting at 1.
-    pub node: u64,
+    pub node_id: u64,
     /// The node's status, or `None` if the node does not respond.
     pub status: Option<wire::NodeStatus>,
 }
@@ -25,7 +25,7 @@ pub async fn fetch_statuses(nodes: &Access) -> Vec<PolledNodeStatus> {
     let requests = nodes.addresses.iter().zip(1_u64..).map(|(address, node)| async move {
         let request = async { connect_admin(nodes, address).await?.get_status(wire::GetStatusRequest {}).await.ok() };
         let response = timeout(Duration::from_secs(2), request).await.ok().flatten();
-        PolledNodeStatus { node, status: response.map(tonic::Response::into_inner) }
+        PolledNodeStatus { node_id: node, status: response.map(tonic::Response::into_inner) }
     });
     futures::future::join_all(requests).await
 }

@@ -31,7 +31,7 @@ use super::endpoints::{AdminConnection, Endpoints, EndpointsWithLedgerName, comm
 use super::governor_key::{GovernorKey, GovernorKeys};
 use super::text::CommandOutput;
 use governors::{PrepareOptions, SettingsEdit};
-use status::{members, status};
+use status::{fetch_status_output, list_members};
 
 pub(super) use governors::{
     AppointmentStatus, appoint_first_governors, count_available_validators, membership_commands,
@@ -74,7 +74,7 @@ pub(crate) struct AdminArguments {
 #[derive(Debug, Subcommand)]
 enum AdminCommand {
     /// Show the state of all members, validators and provers
-    #[command(after_help = status::LEGEND)]
+    #[command(after_help = status::STATUS_LEGEND)]
     Status {
         /// Show a live view until Ctrl-C. With --json, print one line every second
         #[arg(long, short)]
@@ -160,9 +160,9 @@ enum AdminCommand {
     },
     LogLevel(log_level::LogLevelArguments),
     /// Register validators, so that the ledger accepts their certificates
-    AddValidator(PublicKeys),
+    AddValidator(KeyRegistrationArguments),
     /// Remove validators, so that the ledger no longer accepts their certificates
-    RemoveValidator(PublicKeys),
+    RemoveValidator(KeyRegistrationArguments),
     /// Set how many validators must certify each bundle
     RequireCertificates {
         /// Required number of certificates, from 1 to the number of validators
@@ -172,9 +172,9 @@ enum AdminCommand {
         preparation: PrepareOptions,
     },
     /// Register provers, so that the ledger accepts their attestations
-    AddProver(PublicKeys),
+    AddProver(KeyRegistrationArguments),
     /// Remove provers, so that the ledger no longer accepts their attestations, and clear their alarms
-    RemoveProver(PublicKeys),
+    RemoveProver(KeyRegistrationArguments),
     /// Set how many provers must prove a batch from the same evidence before it counts as attested
     RequireProvers {
         /// Required number of provers, from 1 to the number of registered provers
@@ -400,7 +400,7 @@ struct MemberArguments {
 }
 
 #[derive(Debug, Args)]
-struct KeyList {
+struct PublicKeyArguments {
     /// Public keys, in hexadecimal
     #[arg(value_name = "KEY", required_unless_present = "key_file", value_delimiter = ',')]
     keys: Vec<Party>,
@@ -409,7 +409,7 @@ struct KeyList {
     key_file: Vec<PathBuf>,
 }
 
-impl KeyList {
+impl PublicKeyArguments {
     fn parties(&self) -> Result<Vec<Party>, Problem> {
         let key_file_error = |fault: KeyFault| Problem::bad_request("key_file", fault.to_string());
         let public_key_from_file = |file: &PathBuf| Key::load(file).map(|key| key.party()).map_err(key_file_error);
@@ -418,9 +418,9 @@ impl KeyList {
 }
 
 #[derive(Debug, Args)]
-struct PublicKeys {
+struct KeyRegistrationArguments {
     #[command(flatten)]
-    list: KeyList,
+    list: PublicKeyArguments,
     /// How long to retry while the cluster has no leader or cannot be reached
     #[arg(
         long,
@@ -434,7 +434,7 @@ struct PublicKeys {
     preparation: PrepareOptions,
 }
 
-impl PublicKeys {
+impl KeyRegistrationArguments {
     fn encoded_keys(&self) -> Result<Vec<Bytes>, Problem> {
         Ok(self.list.parties()?.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect())
     }
@@ -488,7 +488,7 @@ impl AdminCommand {
             Self::AppointGovernors { keys, key_file, required, preparation } => {
                 let keys =
                     keys.iter().flat_map(|list| &list.0).map(GovernorKey::public_key_with_possession_warning).collect();
-                let keys = KeyList { keys, key_file: key_file.clone() }.parties()?;
+                let keys = PublicKeyArguments { keys, key_file: key_file.clone() }.parties()?;
                 let governors = Quorum::new(*required, keys.iter().copied());
                 if governors.keys.len() < keys.len() {
                     return Err(Problem::bad_request(
@@ -547,7 +547,7 @@ pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
     let (output, exit_code) = match result {
         Ok(result) => result,
         Err(AdminFailure::Problem(problem)) => return Err(command_error(&problem, as_json)),
-        Err(AdminFailure::WithRemedy(problem)) => {
+        Err(AdminFailure::ProblemWithRemedy(problem)) => {
             if as_json {
                 println!("{}", json::problem(&problem));
             }
@@ -570,7 +570,7 @@ pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
 enum AdminFailure {
     Problem(Problem),
     /// An error whose message includes a remedy, so the error catalogue's generic advice is omitted.
-    WithRemedy(Problem),
+    ProblemWithRemedy(Problem),
     Backup(BackupFault),
 }
 
@@ -578,7 +578,7 @@ enum AdminFailure {
 /// remedy.
 fn failure_with_remedy(problem: Problem) -> AdminFailure {
     if [ProblemKind::MembershipUnsafe, ProblemKind::BadRequest].contains(&problem.kind) {
-        AdminFailure::WithRemedy(problem)
+        AdminFailure::ProblemWithRemedy(problem)
     } else {
         AdminFailure::Problem(problem)
     }
@@ -591,7 +591,7 @@ impl From<Problem> for AdminFailure {
         let has_own_remedy =
             ["--prepare", "needs TLS", "waits for provers"].iter().any(|remedy| problem.message.contains(remedy));
         if problem.kind == ProblemKind::MembershipUnsafe && has_own_remedy {
-            Self::WithRemedy(problem)
+            Self::ProblemWithRemedy(problem)
         } else {
             Self::Problem(problem)
         }
@@ -600,7 +600,9 @@ impl From<Problem> for AdminFailure {
 
 async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<CommandOutput, AdminFailure> {
     if let Some((PrepareOptions { prepare: Some(file), allow_stop }, edit)) = command.settings_edit()? {
-        return Box::pin(governors::prepare(endpoints, file, *allow_stop, edit)).await.map_err(failure_with_remedy);
+        return Box::pin(governors::prepare_change_file(endpoints, file, *allow_stop, edit))
+            .await
+            .map_err(failure_with_remedy);
     }
     let response = match command {
         AdminCommand::AppointGovernors { .. }
@@ -615,8 +617,8 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
         AdminCommand::Submit(arguments) => {
             return Box::pin(governors::submit(endpoints, &arguments)).await.map_err(failure_with_remedy);
         }
-        AdminCommand::Status { .. } => return Ok(status(endpoints).await?),
-        AdminCommand::Members => return Ok(members(endpoints).await?),
+        AdminCommand::Status { .. } => return Ok(fetch_status_output(endpoints).await?),
+        AdminCommand::Members => return Ok(list_members(endpoints).await?),
         AdminCommand::LogLevel(arguments) => return Ok(log_level::run(endpoints, arguments).await?),
         AdminCommand::Backup(arguments) => {
             return backup::take_backup(endpoints, &arguments).await.map_err(AdminFailure::Backup);
@@ -731,7 +733,7 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
 }
 
 fn undo_removal(data_dir: &Path) -> Result<CommandOutput, Problem> {
-    let (node, was_removed) = ::node::peers::undo_removal(data_dir)
+    let (node, was_removed) = ::node::peers::undo_node_removal(data_dir)
         .map_err(|fault| Problem::new(ProblemKind::MembershipUnsafe, format!("{fault:#}")))?;
     let text = match was_removed {
         true => format!("node {node} no longer considers itself removed. Start it again"),

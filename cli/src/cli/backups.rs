@@ -12,13 +12,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use ::backup::{
     ArchiveReader, BackupJob, BackupMetrics, BackupPlan, LogRetention, LossDetectionOptions, PreviousRepository,
-    RecoveryTarget, Repository, RepositoryFault, SnapshotPin, WriterLease, recover, restorable_ranges,
+    RecoveryTarget, Repository, RepositoryFault, SnapshotPin, WriterLease, assemble_backup, restorable_ranges,
 };
 use ::node::backup::{Backup, BackupFault, FILES_DIRECTORY, MANIFEST_FILE};
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use client::archive::{ArchivedRestore, LogArchive};
-use json::proofs::batch_ranges;
+use json::proofs::to_batch_range_views;
 use ledger::Head;
 use ledger::coverage::BatchSet;
 use proto::{Problem, ProblemKind};
@@ -148,7 +148,7 @@ pub(super) fn parse_log_retention(text: &str) -> Result<LogRetention, String> {
 
 // Options for reading pruned history from the archive, in addition to the nodes.
 #[derive(Debug, Args)]
-pub(super) struct ArchiveSource {
+pub(super) struct ArchiveSourceArguments {
     /// Read the history that the nodes have pruned from this backup repository
     #[arg(long, value_name = "REPOSITORY")]
     archive: Option<String>,
@@ -157,7 +157,7 @@ pub(super) struct ArchiveSource {
     key_file: Option<PathBuf>,
 }
 
-impl ArchiveSource {
+impl ArchiveSourceArguments {
     pub(super) async fn open(&self) -> anyhow::Result<Option<Arc<dyn LogArchive>>> {
         let Some(location) = &self.archive else { return Ok(None) };
         service::telemetry::init(LogFormat::Text);
@@ -196,7 +196,7 @@ pub(super) struct RecoveryArguments {
 impl RecoveryArguments {
     /// Opens the backup at `path`, which is a backup directory or a repository. For a repository, the returned pin
     /// protects the selected snapshot from deletion.
-    pub(super) async fn open(&self, path: &Path) -> Result<(Backup, SnapshotPin), BackupFault> {
+    pub(super) async fn open_backup(&self, path: &Path) -> Result<(Backup, SnapshotPin), BackupFault> {
         let location = path.to_string_lossy();
         // Check whether the directory holds unrelated files. It must not then be reported as an incomplete backup,
         // because that error advises deleting the directory.
@@ -207,7 +207,10 @@ impl RecoveryArguments {
             return Ok((Backup::open(path)?, SnapshotPin::default()));
         }
         service::telemetry::init(LogFormat::Text);
-        Ok(recover(Repository::open(&location, self.key_file.as_deref()).await?, self.until, self.snapshot).await?)
+        Ok(
+            assemble_backup(Repository::open(&location, self.key_file.as_deref()).await?, self.until, self.snapshot)
+                .await?,
+        )
     }
 }
 
@@ -236,7 +239,7 @@ pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
             } else {
                 tokio::select! {
                     result = backing_up => result,
-                    () = super::signals::stop_requested(false) => Ok(ExitCode::SUCCESS),
+                    () = super::signals::wait_for_stop_request(false) => Ok(ExitCode::SUCCESS),
                 }
             };
             if let Some(claim) = claim.into_inner() {
@@ -270,7 +273,8 @@ async fn back_up(arguments: BackupsRunArguments, lease_slot: &OnceLock<WriterLea
     let access = endpoints.access()?;
     let nodes: Vec<_> =
         access.addresses.iter().map(|address| RemoteNode::connect(&access, address)).collect::<Result<_, _>>()?;
-    let record = LossDetectionOptions { state_dir: state_dir.as_deref(), accept_lost: accept_lost.as_deref() };
+    let record =
+        LossDetectionOptions { state_dir: state_dir.as_deref(), accepted_state_losses: accept_lost.as_deref() };
     let repository = record
         .open_or_create(&repository_arguments.repository, repository_arguments.key_file.as_deref())
         .await
@@ -295,7 +299,7 @@ async fn back_up(arguments: BackupsRunArguments, lease_slot: &OnceLock<WriterLea
     // If the storage is too full to store the writer lease, free some space and retry. This is safe because `acquire`
     // has already checked that no other writer is running.
     if acquired_lease.as_ref().is_err_and(RepositoryFault::is_storage_full) {
-        job.free_space().await.map_err(to_error)?;
+        job.reclaim_storage_space().await.map_err(to_error)?;
         acquired_lease = WriterLease::acquire(repository.clone()).await;
     }
     let acquired_lease = acquired_lease.map_err(to_error)?;
@@ -307,7 +311,7 @@ async fn back_up(arguments: BackupsRunArguments, lease_slot: &OnceLock<WriterLea
         let reporter = BackupStatusReporter {
             access,
             metrics: job.metrics(),
-            repository_report: job.watch_contents(),
+            repository_report: job.watch_repository_report(),
             health: Some(health),
         };
         // Run the backup job and its status reporter until the job fails. Both futures are cancel-safe.
@@ -318,9 +322,14 @@ async fn back_up(arguments: BackupsRunArguments, lease_slot: &OnceLock<WriterLea
         return Err(to_error(fault));
     }
     let summary = job.run_once(&progress::backup_callback("Taking a backup")).await.map_err(to_error)?;
-    BackupStatusReporter { access, metrics: job.metrics(), repository_report: job.watch_contents(), health: None }
-        .report()
-        .await;
+    BackupStatusReporter {
+        access,
+        metrics: job.metrics(),
+        repository_report: job.watch_repository_report(),
+        health: None,
+    }
+    .send_report()
+    .await;
     if repository_arguments.json {
         println!("{:#}", json!(summary));
     } else {
@@ -374,13 +383,14 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
         let (origin, bytes) = (manifest.origin(), manifest.snapshot_manifest().total_bytes());
         rows.push(vec![
             origin.taken_at.clone(),
-            manifest.cluster().to_owned(),
+            manifest.cluster_name().to_owned(),
             origin.node.to_string(),
             snapshot.batch.to_string(),
             format_size(bytes),
         ]);
-        snapshots
-            .push(json!({ "cluster": manifest.cluster(), "origin": origin, "batch": snapshot.batch, "bytes": bytes }));
+        snapshots.push(
+            json!({ "cluster": manifest.cluster_name(), "origin": origin, "batch": snapshot.batch, "bytes": bytes }),
+        );
     }
     let ranges = restorable_ranges(&repository).await?;
     let (contents, restores) = (repository.inspect().await?, repository.restores().await?);
@@ -393,8 +403,8 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
             .map(|(first, last)| json!({ "from": recovery_point(first), "to": recovery_point(last) }))
             .collect();
         let log = json!({
-            "batches": batch_ranges(&log),
-            "missing": batch_ranges(&missing),
+            "batches": to_batch_range_views(&log),
+            "missing": to_batch_range_views(&missing),
             "archive": contents.is_archive,
             "keep_ms": contents.keep_log_ms,
             "restores": restores.iter().map(archived_restore_json).collect::<Vec<_>>(),
@@ -437,11 +447,11 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
 }
 
 pub(super) fn archived_restore_json(restore: &ArchivedRestore) -> serde_json::Value {
-    json!({ "restored_batch": restore.restored_batch, "discarded": batch_ranges(&restore.discarded_batches()) })
+    json!({ "restored_batch": restore.last_surviving_batch, "discarded": to_batch_range_views(&restore.discarded_batches()) })
 }
 
 pub(super) fn format_archived_restore(restore: &ArchivedRestore) -> String {
-    let (batch, discarded) = (restore.restored_batch, restore.discarded_batches());
+    let (batch, discarded) = (restore.last_surviving_batch, restore.discarded_batches());
     let discarded_text = if discarded.is_empty() { String::new() } else { format!("{discarded} and ") };
     format!("restored: to batch {batch}, which discarded {discarded_text}any batches that had not been archived")
 }

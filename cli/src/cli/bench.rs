@@ -36,7 +36,7 @@ impl ReportArguments {
             output::write_html(&file, &render_html())?;
         }
         if let Some(file) = &self.report {
-            output::write(file, json)?;
+            output::write_report_file(file, json)?;
             eprintln!("Wrote {}", file.display());
         }
         Ok(())
@@ -69,16 +69,16 @@ pub(crate) enum BenchCommand {
 }
 
 /// Warns on standard error if this binary is a debug build, which is too slow for benchmarks.
-pub fn warn_if_quick_build() {
-    if bench::IS_QUICK_BUILD {
-        eprintln!("{}", bench::QUICK_BUILD_NOTE);
+pub fn warn_if_debug_build() {
+    if bench::IS_DEBUG_BUILD {
+        eprintln!("{}", bench::DEBUG_BUILD_WARNING);
     }
 }
 
 pub(crate) async fn run(command: BenchCommand) -> anyhow::Result<ExitCode> {
     match command {
         BenchCommand::Load(arguments) => {
-            warn_if_quick_build();
+            warn_if_debug_build();
             load::run(*arguments).await
         }
         BenchCommand::Relay(arguments) => relay::run(arguments).await,

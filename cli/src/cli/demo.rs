@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use ::bench::audit::{ExpectedState, audit};
 use ::bench::meter::Meter;
-use ::bench::proofs::{AttestationTimes, audit_proofs};
+use ::bench::proofs::{AttestationArrivalTimes, audit_proofs};
 use ::bench::report::Report;
-use ::bench::trade::{SettlementSteps, TradeOptions, TradingSummary, TradingWorkload};
+use ::bench::trade::{TradeOptions, TradingSummary, TradingWorkload, TransactionsPerSettlement};
 use client::trust::{Acceptance, TrustFile};
 use client::{Access, Client};
 use launcher::{LocalCluster, LocalClusterOptions, count_healthy_validators};
@@ -79,7 +79,7 @@ pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
     if let Some(DemoCommand::Day(arguments)) = &arguments.other {
         return day::run(arguments).await;
     }
-    let mut stop_signal = std::pin::pin!(super::signals::stop_requested(false));
+    let mut stop_signal = std::pin::pin!(super::signals::wait_for_stop_request(false));
     let (cluster, trust, report) = tokio::select! {
         finished = Box::pin(run_demo(&arguments)) => finished?,
         // Cancelling the demo stops and removes its cluster.
@@ -107,31 +107,31 @@ async fn run_demo(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster, Tr
         node_count: usize::from(arguments.nodes),
         validator_count: usize::from(arguments.validators),
         prover_count: usize::from(arguments.provers),
-        name: "demo".to_owned(),
+        ledger_name: "demo".to_owned(),
         prefers_default_ports: false,
         directory: None,
-        tls: false,
+        uses_tls: false,
     };
     let mut cluster = LocalCluster::start(&options).await?;
     let meter = Arc::new(Meter::default());
     let trade = TradeOptions {
         pair_count: arguments.pairs,
-        steps: SettlementSteps::TwoTransactions,
+        transactions_per_settlement: TransactionsPerSettlement::TwoTransactions,
         settlements_per_transaction: arguments.settlements_per_tx,
         has_hot_party: false,
         policy_algorithm: None,
         run_id: random_run_id(),
     };
     let client = trading_client(&cluster)?;
-    let arrivals = AttestationTimes::default();
-    let attestation_watcher = tokio::spawn(arrivals.clone().watch(cluster.client()?));
+    let arrivals = AttestationArrivalTimes::default();
+    let attestation_watcher = tokio::spawn(arrivals.clone().record_arrivals(cluster.client()?));
     eprintln!("Issuing cash and bonds to {} parties", 2 * arguments.pairs);
     let market = TradingWorkload::set_up(&client, trade).await?;
     let mut trust = super::dev::write_trust_file(&cluster).await?;
     let duration = Duration::from_secs(arguments.seconds);
-    let view_task = tokio::spawn(view::draw(cluster.access(), Arc::clone(&meter), Some(duration)));
+    let view_task = tokio::spawn(view::draw_cluster_view(cluster.access(), Arc::clone(&meter), Some(duration)));
     let stop = Arc::new(AtomicBool::new(false));
-    let trading_future = trade_through_crash(&mut cluster, market, Arc::clone(&meter), duration, &stop);
+    let trading_future = trade_with_leader_crash(&mut cluster, market, Arc::clone(&meter), duration, &stop);
     let double_spend_future = async { Ok(races::run(&client, &stop).await) };
     let ((mut summary, faults), races) = tokio::try_join!(trading_future, double_spend_future)?;
     view_task.abort();
@@ -141,7 +141,7 @@ async fn run_demo(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster, Tr
     }
 
     let mut report =
-        Report { workload: "demo".to_owned(), faults, quick_build: bench::IS_QUICK_BUILD, ..Report::default() };
+        Report { workload: "demo".to_owned(), faults, quick_build: bench::IS_DEBUG_BUILD, ..Report::default() };
     report.validators = count_healthy_validators(&cluster.access()).await;
     meter.fill_report(&mut report, summary.elapsed.as_secs_f64());
     audit_end_state(&cluster, &summary, &mut report).await?;
@@ -170,7 +170,7 @@ async fn run_demo(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster, Tr
 /// Prints commands that the user can try after the demo, using the path with which this binary was invoked.
 fn print_next_steps() {
     let binary = std::env::args().next().unwrap_or_else(|| launcher::binaries::SERIATIM_BINARY.to_owned());
-    super::bench::warn_if_quick_build();
+    super::bench::warn_if_debug_build();
     println!("\nTry next:");
     for (command, description) in [
         ("dev", "run a local cluster for the quickstart"),
@@ -184,7 +184,7 @@ fn print_next_steps() {
 }
 
 /// Trades for `duration`. Kills the leader halfway through, and restarts it after three quarters of the time.
-async fn trade_through_crash(
+async fn trade_with_leader_crash(
     cluster: &mut LocalCluster,
     market: TradingWorkload,
     meter: Arc<Meter>,
@@ -199,7 +199,7 @@ async fn trade_through_crash(
     });
     let mut faults = Vec::new();
     sleep(duration / 2).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.leader_index().await;
     if let Some(leader) = leader {
         cluster.kill_node(leader).await;
         faults.push(format!("node {} (leader) killed with SIGKILL", leader + 1));

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::desk::{Desk, DeskOptions, KeyDirectory, StrategyChoice};
+use ::desk::{ContentionStrategySettings, Desk, DeskOptions, KeyDirectory};
 use clap::{Args, Subcommand};
 use client::strategy::StrategyConfig;
 use client::trust::TrustFile;
@@ -134,13 +134,13 @@ service::settings! {
 
 /// The complete configuration of a desk.
 struct DeskConfig {
-    cluster: Option<String>,
+    cluster_name: Option<String>,
     endpoints: Vec<String>,
-    trust: Option<PathBuf>,
+    trust_file: Option<PathBuf>,
     http_listen: SocketAddr,
     tls: Option<Files>,
     log_format: LogFormat,
-    accept_lost: Option<String>,
+    accepted_state_losses: Option<String>,
     locations: DeskLocations,
     options: DeskOptions,
 }
@@ -163,14 +163,14 @@ impl TryFrom<DeskSettings> for DeskConfig {
             settings.asset_strategies.as_deref().unwrap_or_default(),
         ))
         .into_iter();
-        let strategies = StrategyChoice {
+        let strategies = ContentionStrategySettings {
             default_strategy: parse_strategy(settings.strategy.as_deref().unwrap_or(DEFAULT_STRATEGY))?,
-            by_asset: by_asset.map(parse_asset_strategy).collect::<Result<_, ConfigFault>>()?,
+            asset_overrides: by_asset.map(parse_asset_strategy).collect::<Result<_, ConfigFault>>()?,
         };
         Ok(Self {
-            cluster: settings.cluster,
-            trust: settings.trust,
-            accept_lost: settings.accept_lost,
+            cluster_name: settings.cluster,
+            trust_file: settings.trust,
+            accepted_state_losses: settings.accept_lost,
             endpoints: if configured_endpoints.is_empty() {
                 LOCAL_NODES.map(str::to_owned).into()
             } else {
@@ -185,12 +185,12 @@ impl TryFrom<DeskSettings> for DeskConfig {
                 token_file: settings.token_file.clone(),
             },
             options: DeskOptions {
-                keys: Arc::new(KeyDirectory(settings.keys.unwrap_or_else(|| data_dir.join("keys")))),
+                key_service: Arc::new(KeyDirectory(settings.keys.unwrap_or_else(|| data_dir.join("keys")))),
                 address_book: settings.address_book.unwrap_or_else(|| data_dir.join(AddressBook::FILE)),
                 token_file: settings.token_file.unwrap_or_else(|| data_dir.join("admin.token")),
                 data_dir,
                 strategies,
-                new_journal: false,
+                should_rebuild_journal: false,
             },
         })
     }
@@ -224,25 +224,26 @@ impl DeskArgs {
         }
         let Some(config) = self.role.config::<DeskConfig>()? else { return Ok(ExitCode::SUCCESS) };
         role::init_telemetry("desk", config.log_format);
-        let stop_signal = super::signals::stop_requested(self.role.attached);
+        let stop_signal = super::signals::wait_for_stop_request(self.role.attached);
         let tls = load_tls_identity(config.tls.as_ref(), Role::Desk, config.http_listen)?;
         let mut client = Access { addresses: config.endpoints, tls: tls.clone() }
             .client()
             .contact(CONTACT_TIMEOUT)
             .sign_observed_head(true);
-        if let Some(name) = &config.cluster {
+        if let Some(name) = &config.cluster_name {
             client = client.ledger(ClusterId::of_name(name.trim()));
         }
-        let trust = config.trust.map(TrustFile::open).transpose()?;
+        let trust = config.trust_file.map(TrustFile::open).transpose()?;
         if let Some(file) = &trust {
-            super::trust::check_ledger_name(file.trust(), config.cluster.as_deref().map(str::trim))?;
+            super::trust::check_ledger_name(file.trust(), config.cluster_name.as_deref().map(str::trim))?;
             client = client.ledger(file.trust().cluster());
         }
         let (token_file, data_dir) = (config.options.token_file.clone(), config.options.data_dir.clone());
-        pkcs11::set_fallback_directory(data_dir.clone());
-        let options = DeskOptions { new_journal: self.new_journal, ..config.options };
-        let desk = Desk::open_unless_state_is_lost(client.connect()?, options, config.accept_lost.as_deref())?;
-        config.locations.record_in(&data_dir)?;
+        pkcs11::set_rejected_pins_fallback_directory(data_dir.clone());
+        let options = DeskOptions { should_rebuild_journal: self.new_journal, ..config.options };
+        let desk =
+            Desk::open_unless_state_is_lost(client.connect()?, options, config.accepted_state_losses.as_deref())?;
+        config.locations.write_locations_file(&data_dir)?;
         if let Some(file) = trust {
             desk.set_trust_file(file);
         }
@@ -256,7 +257,7 @@ impl DeskArgs {
         let server = HttpServer::serve(config.http_listen, desk.router_with_health(health), tls.as_ref()).await?;
         let (http, scheme) = (server.address(), if tls.is_some() { "https" } else { "http" });
         let announce_ready = async {
-            desk.until_started().await;
+            desk.wait_until_started().await;
             if self.whole_journal {
                 desk.assume_journal_complete().await?;
             }
@@ -279,7 +280,7 @@ impl DeskArgs {
         desk.stop();
         server.stop().await;
         result?;
-        desk.store_final_proofs().await;
+        desk.archive_proofs_before_shutdown().await;
         tracing::info!("stopped");
         Ok(ExitCode::SUCCESS)
     }

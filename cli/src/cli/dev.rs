@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ::bench::meter::Meter;
-use ::bench::proofs::{AttestationTimes, audit_proofs};
+use ::bench::proofs::{AttestationArrivalTimes, audit_proofs};
 use ::bench::report::Report;
-use ::bench::trade::{SettlementSteps, TradeOptions, TradingWorkload};
+use ::bench::trade::{TradeOptions, TradingWorkload, TransactionsPerSettlement};
 use anyhow::Context as _;
 use checker::{Replay, ReplayCheckpoint};
 use client::Client;
@@ -105,10 +105,10 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         node_count: usize::from(arguments.nodes),
         validator_count: usize::from(arguments.validators),
         prover_count: usize::from(arguments.provers),
-        name: arguments.cluster,
+        ledger_name: arguments.cluster,
         prefers_default_ports: true,
         directory: arguments.data_dir,
-        tls: arguments.tls || arguments.private,
+        uses_tls: arguments.tls || arguments.private,
     };
     if let Some(rtt) = arguments.topology.rtt_max_ms() {
         eprintln!(
@@ -116,14 +116,14 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         );
     }
     // Listen for signals before starting the cluster, because the user may interrupt the start-up too.
-    let mut stop_signal = tokio::spawn(super::signals::stop_requested(false));
+    let mut stop_signal = tokio::spawn(super::signals::wait_for_stop_request(false));
     let mut cluster = tokio::select! {
         started = LocalCluster::start_across_sites(&options, &arguments.topology) => started?,
         _signal = &mut stop_signal => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
     // Obtain an auditor's TLS flags if privacy was requested, or if the ledger is already private from an earlier run
     // in the same data directory.
-    let auditor = match arguments.private || (options.tls && cluster.client()?.is_private().await?) {
+    let auditor = match arguments.private || (options.uses_tls && cluster.client()?.is_private().await?) {
         true => Some(cluster.make_private().await?),
         false => None,
     };
@@ -137,7 +137,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     let trust = write_trust_file(&cluster).await?;
     let keys = arguments.example.then(|| example::prepare_keys(&cluster)).transpose()?;
     // A desk that fails to start is not fatal, because the cluster is useful without a desk.
-    let desk = cluster.start_desk_with(keys.as_deref()).await;
+    let desk = cluster.start_desk_with_key_directory(keys.as_deref()).await;
     let desk =
         desk.inspect_err(|fault| eprintln!("The web UI is unavailable because the desk did not start: {fault}")).ok();
     tokio::select! {
@@ -186,7 +186,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         let client = cluster.client()?;
         let trade = TradeOptions {
             pair_count: arguments.pairs,
-            steps: SettlementSteps::TwoTransactions,
+            transactions_per_settlement: TransactionsPerSettlement::TwoTransactions,
             settlements_per_transaction: 1,
             has_hot_party: false,
             policy_algorithm: None,
@@ -205,7 +205,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     } else {
         None
     };
-    let view_task = tokio::spawn(view::draw_with_footer(footer, cluster.access(), meter, None));
+    let view_task = tokio::spawn(view::draw_cluster_view_with_footer(footer, cluster.access(), meter, None));
     stop_signal.await?;
     view_task.abort();
     eprintln!("Stopping");
@@ -280,7 +280,7 @@ async fn verify_proofs(cluster: &LocalCluster) -> anyhow::Result<()> {
         &client,
         cluster.prover_keys(),
         start,
-        &AttestationTimes::default(),
+        &AttestationArrivalTimes::default(),
         progress::proof_verification_callback(),
         &mut report,
     )

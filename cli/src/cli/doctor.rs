@@ -26,7 +26,7 @@ use super::init::DeploymentDirectory;
 use checks::{CheckInputs, CheckResult};
 use repository::RepositoryReader;
 
-pub(super) use checks::{Check, RENEWAL_PERIOD};
+pub(super) use checks::{CERTIFICATE_RENEWAL_LEAD_TIME, Check};
 pub(super) use state::ClusterState;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -100,8 +100,8 @@ async fn run_checks_with_offline_key(
     let mut certificates = directory.map(DeploymentDirectory::certificate_expiries).unwrap_or_default();
     let operator_expiry = endpoints.tls.identity()?.and_then(|identity| identity.expires());
     certificates.extend(operator_expiry.map(|expiry| ("this command".to_owned(), Some(expiry))));
-    let offline_key =
-        offline_key.or_else(|| directory.map(DeploymentDirectory::offline_backup_key).filter(|file| file.exists()));
+    let offline_key = offline_key
+        .or_else(|| directory.map(DeploymentDirectory::offline_backup_key_path).filter(|file| file.exists()));
     let mut reader = RepositoryReader::new(directory);
     let (started, mut last_reason) = (Instant::now(), String::new());
     let checklist = loop {
@@ -111,12 +111,12 @@ async fn run_checks_with_offline_key(
         let repository = reader.read().await;
         let checklist = state.map(|state| {
             let evidence = CheckInputs {
-                state: &state,
-                certificates: &certificates,
+                cluster_state: &state,
+                certificate_expiries: &certificates,
                 planned_voter_count: directory.map_or(0, |directory| directory.deployment.node_ids.len()),
                 deployment: directory.map(|directory| &directory.deployment),
-                repository: &repository,
-                offline_key: offline_key.as_deref(),
+                repository_inspection: &repository,
+                offline_backup_key_file: offline_key.as_deref(),
                 now: SystemTime::now(),
             };
             Checklist::evaluate(&evidence, &accepted_checks)

@@ -15,7 +15,7 @@ const NODE_RADIUS: usize = 11;
 /// The width of the drawing's legend, in pixels.
 const LEGEND_WIDTH: usize = 760;
 /// The maximum number of connected components to draw. Further components are only counted.
-const COMPONENTS_MAX: usize = 60;
+const DRAWN_GRAPH_COMPONENTS_MAX: usize = 60;
 /// The width in pixels beyond which the next connected component wraps to a new row.
 const WRAP_WIDTH: usize = 1_200;
 
@@ -34,13 +34,13 @@ struct Coordinates {
 pub fn render_svg(name: &str, graph: &Graph) -> String {
     let mut components: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     for (position, node) in graph.nodes.iter().enumerate() {
-        components.entry(node.component).or_default().push(position);
+        components.entry(node.component_index).or_default().push(position);
     }
     let isolated_count = components.values().filter(|members| members.len() == 1).count();
     let mut drawn_components: Vec<&Vec<usize>> = components.values().filter(|members| members.len() > 1).collect();
     drawn_components.sort_by_key(|members| std::cmp::Reverse(members.len()));
-    let omitted_count = drawn_components.len().saturating_sub(COMPONENTS_MAX);
-    drawn_components.truncate(COMPONENTS_MAX);
+    let omitted_count = drawn_components.len().saturating_sub(DRAWN_GRAPH_COMPONENTS_MAX);
+    drawn_components.truncate(DRAWN_GRAPH_COMPONENTS_MAX);
     let mut positions: BTreeMap<usize, Coordinates> = BTreeMap::new();
     let (mut x, mut y, mut tallest, mut width) = (MARGIN, HEADER_HEIGHT, 0, LEGEND_WIDTH);
     for members in drawn_components {
@@ -62,7 +62,7 @@ pub fn render_svg(name: &str, graph: &Graph) -> String {
          <text x=\"{MARGIN}\" y=\"28\" font-size=\"16\" font-weight=\"600\">{name}: transactions {}, levels {}</text>\n\
          <text x=\"{MARGIN}\" y=\"47\">{isolated_count} transactions without conflicts are not drawn{}</text>\n",
         graph.nodes.len(),
-        graph.level_count,
+        graph.dependency_level_count,
         if omitted_count > 0 { format!(", nor are {omitted_count} smaller components") } else { String::new() }
     );
     draw_legend(&mut text);
@@ -82,7 +82,7 @@ pub fn render_svg(name: &str, graph: &Graph) -> String {
 fn component_grid_size(graph: &Graph, members: &[usize]) -> (usize, usize) {
     let mut rows: BTreeMap<usize, usize> = BTreeMap::new();
     for node in members.iter().filter_map(|index| graph.nodes.get(*index)) {
-        *rows.entry(node.level).or_default() += 1;
+        *rows.entry(node.dependency_depth).or_default() += 1;
     }
     let (first, last) = (rows.keys().next().copied().unwrap_or(0), rows.keys().last().copied().unwrap_or(0));
     (last - first + 1, rows.values().copied().max().unwrap_or(1))
@@ -94,14 +94,18 @@ fn lay_out_component(
     (x, y): (usize, usize),
     positions: &mut BTreeMap<usize, Coordinates>,
 ) {
-    let first_level =
-        members.iter().filter_map(|position| graph.nodes.get(*position)).map(|node| node.level).min().unwrap_or(0);
+    let first_level = members
+        .iter()
+        .filter_map(|position| graph.nodes.get(*position))
+        .map(|node| node.dependency_depth)
+        .min()
+        .unwrap_or(0);
     let mut rows: BTreeMap<usize, usize> = BTreeMap::new();
     for number in members {
         let Some(node) = graph.nodes.get(*number) else { continue };
-        let row = rows.entry(node.level).or_default();
+        let row = rows.entry(node.dependency_depth).or_default();
         let position = Coordinates {
-            x: x + (node.level - first_level) * COLUMN_WIDTH + COLUMN_WIDTH / 2,
+            x: x + (node.dependency_depth - first_level) * COLUMN_WIDTH + COLUMN_WIDTH / 2,
             y: y + *row * ROW_HEIGHT + ROW_HEIGHT / 2,
         };
         *row += 1;
@@ -227,8 +231,8 @@ mod tests {
             sequence: Sequence::new(40_210 + u64::try_from(index).unwrap()),
             rejection_name: [6, 7].contains(&index).then_some("InputSpent"),
             conflict_winner: [6, 7].contains(&index).then(|| transaction_id(1)),
-            level,
-            component,
+            dependency_depth: level,
+            component_index: component,
         };
         let conflict =
             |(earlier, later, kind)| Conflict { earlier, later, kind, output: OutputId::from_bytes([1; 32]) };
@@ -250,8 +254,8 @@ mod tests {
             nodes: levels.into_iter().zip(components).enumerate().map(node).collect(),
             conflicts: conflicts.map(conflict).to_vec(),
             critical_path: vec![0, 1, 2, 5],
-            width: 6,
-            level_count: 4,
+            parallelism_max: 6,
+            dependency_level_count: 4,
             component_count: 4,
         }
     }
@@ -272,9 +276,12 @@ mod tests {
         let mut graph = contended_graph();
         for number in 0..2_000 {
             let node = graph.nodes[9].clone();
-            graph.nodes.push(GraphNode { component: 10 + number / 2, ..node });
+            graph.nodes.push(GraphNode { component_index: 10 + number / 2, ..node });
         }
         let text = render_svg("Batch 1", &graph);
-        assert!(text.contains("smaller components") && text.matches("<title>").count() <= 2 * COMPONENTS_MAX + 11);
+        assert!(
+            text.contains("smaller components")
+                && text.matches("<title>").count() <= 2 * DRAWN_GRAPH_COMPONENTS_MAX + 11
+        );
     }
 }

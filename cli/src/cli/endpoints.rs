@@ -32,36 +32,36 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 /// The HTTP/2 keep-alive interval and timeout. A node that is silent for twice this time during a request is considered
 /// dead.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The HTTP/2 flow control window, which allows about 900 MB/s at a round-trip time of 70 ms.
-const WINDOW_BYTES: u32 = 64 * 1024 * 1024;
+const HTTP2_WINDOW_BYTES: u32 = 64 * 1024 * 1024;
 /// The HTTP/2 flow control window for downloads that are limited to `SLOW_LINK_BYTES_PER_SECOND_MAX` or less. The
 /// default window would saturate such a slow link for many seconds.
-const SLOW_LINK_WINDOW_BYTES: u32 = 256 * 1024;
+const SLOW_LINK_HTTP2_WINDOW_BYTES: u32 = 256 * 1024;
 const SLOW_LINK_BYTES_PER_SECOND_MAX: u64 = 2_500_000;
 
 /// The default endpoints: a single local node, then the nodes of `seriatim dev` and Compose.
 pub(super) const LOCAL_NODES: [&str; 4] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
 
 /// A gRPC client for a node's admin service.
-pub(crate) type AdminConnection = AdminClient<InterceptedService<Channel, LedgerInterceptor>>;
+pub(crate) type AdminConnection = AdminClient<InterceptedService<Channel, LedgerIdentityInterceptor>>;
 
 /// A gRPC client for a node's public ledger service.
-pub(crate) type LedgerConnection = LedgerClient<InterceptedService<Channel, LedgerInterceptor>>;
+pub(crate) type LedgerConnection = LedgerClient<InterceptedService<Channel, LedgerIdentityInterceptor>>;
 
 /// A connection to one of a node's services.
 pub(crate) trait ServiceConnection {
-    fn from_channel(channel: Channel, interceptor: LedgerInterceptor) -> Self;
+    fn from_channel(channel: Channel, interceptor: LedgerIdentityInterceptor) -> Self;
 }
 
 impl ServiceConnection for AdminConnection {
-    fn from_channel(channel: Channel, interceptor: LedgerInterceptor) -> Self {
+    fn from_channel(channel: Channel, interceptor: LedgerIdentityInterceptor) -> Self {
         AdminClient::with_interceptor(channel, interceptor).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 }
 
 impl ServiceConnection for LedgerConnection {
-    fn from_channel(channel: Channel, interceptor: LedgerInterceptor) -> Self {
+    fn from_channel(channel: Channel, interceptor: LedgerIdentityInterceptor) -> Self {
         LedgerClient::with_interceptor(channel, interceptor)
     }
 }
@@ -69,16 +69,16 @@ impl ServiceConnection for LedgerConnection {
 /// Clients for two services that share one connection, so that both reach the same node even behind a TCP load
 /// balancer.
 impl<A: ServiceConnection, B: ServiceConnection> ServiceConnection for (A, B) {
-    fn from_channel(channel: Channel, interceptor: LedgerInterceptor) -> Self {
+    fn from_channel(channel: Channel, interceptor: LedgerIdentityInterceptor) -> Self {
         (A::from_channel(channel.clone(), interceptor), B::from_channel(channel, interceptor))
     }
 }
 
 /// A gRPC interceptor that adds the expected ledger's identity, if known, to every request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LedgerInterceptor(Option<Addressee>);
+pub(crate) struct LedgerIdentityInterceptor(Option<Addressee>);
 
-impl Interceptor for LedgerInterceptor {
+impl Interceptor for LedgerIdentityInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(addressee) = &self.0 {
             addressee.name_in(request.metadata_mut());
@@ -218,7 +218,7 @@ impl Endpoints {
 
     /// Returns a copy of these endpoints with the HTTP/2 flow control window sized for a download limited to
     /// `bytes_per_second`.
-    pub(crate) fn for_transfer_rate(&self, bytes_per_second: Option<u64>) -> Self {
+    pub(crate) fn tuned_for_transfer_rate(&self, bytes_per_second: Option<u64>) -> Self {
         Self { is_slow: bytes_per_second.is_some_and(|rate| rate <= SLOW_LINK_BYTES_PER_SECOND_MAX), ..self.clone() }
     }
 
@@ -234,7 +234,7 @@ impl Endpoints {
     ///
     /// # Errors
     /// If the TLS options or files are invalid.
-    pub(crate) fn client(&self) -> anyhow::Result<ClientBuilder> {
+    pub(crate) fn client_builder(&self) -> anyhow::Result<ClientBuilder> {
         Ok(self.ledger.into_iter().fold(self.access()?.client(), ClientBuilder::ledger).contact(CONTACT_TIMEOUT))
     }
 
@@ -270,14 +270,14 @@ impl Endpoints {
 
     /// Identifies the ledger behind each address. Returns the interceptor to use for that address, or the reason why
     /// the address is unusable.
-    async fn identify_ledgers(&self) -> Result<Vec<Result<LedgerInterceptor, Problem>>, Problem> {
+    async fn identify_ledgers(&self) -> Result<Vec<Result<LedgerIdentityInterceptor, Problem>>, Problem> {
         if self.addresses.len() < 2 && self.ledger.is_none() {
-            return Ok(vec![Ok(LedgerInterceptor(None))]);
+            return Ok(vec![Ok(LedgerIdentityInterceptor(None))]);
         }
-        let client = self.client().and_then(|client| Ok(client.connect()?));
+        let client = self.client_builder().and_then(|client| Ok(client.connect()?));
         let client = client.map_err(|fault| Problem::new(ProblemKind::Unreachable, fault.to_string()))?;
         let ledgers = self.surveyor.get_or_init(|| client).survey().await?;
-        Ok(ledgers.into_iter().map(|ledger| ledger.map(Some).map(LedgerInterceptor)).collect())
+        Ok(ledgers.into_iter().map(|ledger| ledger.map(Some).map(LedgerIdentityInterceptor)).collect())
     }
 }
 
@@ -316,13 +316,13 @@ pub(crate) async fn request_node<C: ServiceConnection, T, F>(
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    request_with_interceptor(access, address, LedgerInterceptor(None), false, send).await
+    request_with_interceptor(access, address, LedgerIdentityInterceptor(None), false, send).await
 }
 
 async fn request_with_interceptor<C: ServiceConnection, T, F>(
     access: &Access,
     address: &str,
-    interceptor: LedgerInterceptor,
+    interceptor: LedgerIdentityInterceptor,
     is_slow: bool,
     send: impl Fn(C) -> F,
 ) -> Result<T, Problem>
@@ -345,18 +345,21 @@ where
 async fn connect<C: ServiceConnection>(
     access: &Access,
     address: &str,
-    interceptor: LedgerInterceptor,
+    interceptor: LedgerIdentityInterceptor,
     is_slow: bool,
 ) -> Result<C, Problem> {
-    let configure =
-        if is_slow { with_http2_window::<SLOW_LINK_WINDOW_BYTES> } else { with_http2_window::<WINDOW_BYTES> };
+    let configure = if is_slow {
+        with_http2_window::<SLOW_LINK_HTTP2_WINDOW_BYTES>
+    } else {
+        with_http2_window::<HTTP2_WINDOW_BYTES>
+    };
     Ok(C::from_channel(access.channel(address, CONNECT_TIMEOUT, configure).await?, interceptor))
 }
 
 fn with_http2_window<const BYTES: u32>(endpoint: Endpoint) -> Endpoint {
     endpoint
-        .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE)
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_INTERVAL)
         .initial_stream_window_size(BYTES)
         .initial_connection_window_size(2 * BYTES)
 }
@@ -373,7 +376,7 @@ pub(crate) fn command_error(problem: &Problem, as_json: bool) -> anyhow::Error {
 
 /// Converts an `OutcomeUnknown` error into `Unreachable`. Use this for read-only requests, which cannot have changed
 /// the ledger.
-pub(crate) fn as_read_failure(problem: Problem) -> Problem {
+pub(crate) fn map_unknown_outcome_to_unreachable(problem: Problem) -> Problem {
     if problem.kind != ProblemKind::OutcomeUnknown {
         return problem;
     }

@@ -112,9 +112,9 @@ pub(crate) fn save_checkpoint(file: &Path, replay: &Replay) -> anyhow::Result<()
     // Replace a regular file atomically, so that the old checkpoint survives a failure. Write directly to a pipe or a
     // symbolic link.
     let save_result = if file.symlink_metadata().is_ok_and(|found| !found.is_file()) {
-        File::create(file).and_then(|out| checkpoint::write(replay, out))
+        File::create(file).and_then(|out| checkpoint::write_checkpoint(replay, out))
     } else {
-        seams::files::replace_by(file, 0o666, |out| checkpoint::write(replay, out))
+        seams::files::replace_by(file, 0o666, |out| checkpoint::write_checkpoint(replay, out))
     };
     save_result.with_context(|| file.display().to_string())
 }

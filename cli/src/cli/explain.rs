@@ -8,7 +8,7 @@ use client::{AccountFault, Shortage};
 use ledger::Rejection;
 use proto::Problem;
 use proto::problem::{
-    CatalogueEntry, Effect, ErrorFamily, REPORT_BYTES_MAX, Retry, catalogue, find_catalogue_entry, shorten_message,
+    CatalogueEntry, ERROR_LIST_BYTES_MAX, Effect, ErrorFamily, Retry, catalogue, find_catalogue_entry, shorten_message,
 };
 use serde_json::Value;
 
@@ -49,9 +49,9 @@ pub(crate) struct ExplainArguments {
 pub(crate) fn run(arguments: &ExplainArguments) -> anyhow::Result<ExitCode> {
     if arguments.settings || arguments.limits {
         let (markdown, json, text) = if arguments.limits {
-            (limits::markdown(), limits::json(), limits::text())
+            (limits::render_markdown(), limits::render_json(), limits::render_text())
         } else {
-            (settings::markdown(), settings::json(), settings::text())
+            (settings::render_markdown(), settings::render_json(), settings::render_text())
         };
         match (arguments.markdown, arguments.json) {
             (true, _) => print!("{markdown}"),
@@ -100,7 +100,7 @@ pub(crate) fn format_with_causes(error: &anyhow::Error) -> String {
     let messages = error.chain().map(ToString::to_string);
     messages
         .reduce(|text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
-        .map(|text| shorten_message(text, REPORT_BYTES_MAX))
+        .map(|text| shorten_message(text, ERROR_LIST_BYTES_MAX))
         .unwrap_or_default()
 }
 

@@ -46,7 +46,7 @@ const WALLET_GROUPS: CommandGroups = &[
 ];
 
 /// Adds command group headings to the top-level help, and to the help of `admin` and `wallet`.
-pub(crate) fn with_headings(root_command: Command) -> Command {
+pub(crate) fn with_subcommand_headings(root_command: Command) -> Command {
     let root_command = root_command.mut_subcommand("admin", |admin| with_grouped_help(admin, ADMIN_GROUPS));
     with_grouped_help(
         root_command.mut_subcommand("wallet", |wallet| with_grouped_help(wallet, WALLET_GROUPS)),
@@ -92,7 +92,7 @@ fn with_grouped_help(command: Command, groups: CommandGroups) -> Command {
 
 /// Rewrites `help COMMAND` to `COMMAND` if the test harness binary implements the command. Running the command then
 /// starts the harness, which receives the original command line and prints the help.
-pub(crate) fn delegate_harness_help(root_command: fn() -> Command, arguments: Vec<OsString>) -> Vec<OsString> {
+pub(crate) fn forward_help_to_test_harness(root_command: fn() -> Command, arguments: Vec<OsString>) -> Vec<OsString> {
     if !arguments.iter().any(|word| word == "help") {
         return arguments;
     }
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn a_command_without_a_heading_is_still_listed() {
         let root_command = command_tree().subcommand(Command::new("novelty").about("A new command"));
-        let help = with_headings(root_command).render_help().to_string();
+        let help = with_subcommand_headings(root_command).render_help().to_string();
         assert!(help.lines().any(|line| line.starts_with("  novelty ") && line.ends_with("A new command")), "{help}");
     }
 }

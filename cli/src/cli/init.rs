@@ -35,7 +35,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::endpoints::Endpoints;
-use deployment::{Platform, SNAPSHOT_RETENTION};
+use deployment::{Platform, SNAPSHOT_RETENTION_VARIABLE_AND_DEFAULT};
 use options::DeploymentOptions;
 use storage::DeploymentStorage;
 
@@ -109,7 +109,7 @@ pub(super) async fn run(arguments: InitArguments) -> anyhow::Result<ExitCode> {
         summary.warnings.extend(warnings);
         summary
     } else {
-        write(&directory, &options, now)?
+        create_or_update_deployment(&directory, &options, now)?
     };
     println!("{}", if json { format!("{:#}", summary.json()) } else { summary.text() });
     Ok(ExitCode::SUCCESS)
@@ -124,12 +124,16 @@ struct InitSummary {
     warnings: Vec<String>,
 }
 
-fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::Result<InitSummary> {
-    let previous = edits::read(path)?;
+fn create_or_update_deployment(
+    path: &Path,
+    options: &DeploymentOptions,
+    now: SystemTime,
+) -> anyhow::Result<InitSummary> {
+    let previous = edits::read_applied_and_edited_settings(path)?;
     anyhow::ensure!(
         previous.is_some()
-            || !path.join(deployment::OFFLINE_BACKUP_KEY).exists()
-            || (path.join(deployment::BACKUP_KEY).exists() && !path.join(rebuild::REBUILD_MARKER_FILE).exists()),
+            || !path.join(deployment::OFFLINE_BACKUP_KEY_FILE).exists()
+            || (path.join(deployment::BACKUP_KEY_FILE).exists() && !path.join(rebuild::REBUILD_MARKER_FILE).exists()),
         "{} has the offline files of an existing ledger. To recover that ledger's directory, pass --rebuild. For a new \
          ledger, specify a new or empty directory",
         path.display()
@@ -166,9 +170,9 @@ fn write_deployment(
     offline::record_backup_key(&directory)?;
     settings_file::write_operator_env(&directory)?;
     match directory.deployment.platform {
-        Platform::Compose => compose::write(&directory, &storage)?,
-        Platform::Helm => helm::write(&directory, &storage)?,
-        Platform::Package => package::write(&directory, &storage)?,
+        Platform::Compose => compose::write_env_files(&directory, &storage)?,
+        Platform::Helm => helm::write_values_files(&directory, &storage)?,
+        Platform::Package => package::write_host_files(&directory, &storage)?,
     }
     let mut warnings = directory.deployment.warnings();
     if previous
@@ -182,7 +186,7 @@ fn write_deployment(
     }
     let mut warnings: Vec<String> = warnings.into_iter().map(str::to_owned).collect();
     warnings.extend(storage.warnings(&directory.deployment));
-    warnings.extend(offline::update(&directory, previous.is_none())?);
+    warnings.extend(offline::update_offline_directory(&directory, previous.is_none())?);
     Ok(InitSummary { directory, is_new, issued_certificates, warnings })
 }
 
@@ -212,12 +216,18 @@ impl InitSummary {
         let mut rows = vec![("history and receipts", "nodes", history)];
         let Some(location) = deployment.backups.as_deref() else { return rows };
         let period_from_file = |file: &str| {
-            let period = settings_file::read_value(directory, file, SNAPSHOT_RETENTION.0);
-            format!("{} ({} in {file})", period.as_deref().unwrap_or("forever"), SNAPSHOT_RETENTION.0)
+            let period = settings_file::read_value(directory, file, SNAPSHOT_RETENTION_VARIABLE_AND_DEFAULT.0);
+            format!(
+                "{} ({} in {file})",
+                period.as_deref().unwrap_or("forever"),
+                SNAPSHOT_RETENTION_VARIABLE_AND_DEFAULT.0
+            )
         };
         let snapshots = match deployment.platform {
             Platform::Compose => period_from_file(compose::ENV_FILE),
-            Platform::Helm => format!("{}, unless overrides.yaml sets backups.keep", SNAPSHOT_RETENTION.1),
+            Platform::Helm => {
+                format!("{}, unless overrides.yaml sets backups.keep", SNAPSHOT_RETENTION_VARIABLE_AND_DEFAULT.1)
+            }
             Platform::Package => period_from_file(&format!("hosts/{}/backups.env", deployment.hosts[0])),
         };
         let log = deployment.keep_log.as_deref().unwrap_or("as long as the snapshots");
@@ -246,7 +256,7 @@ impl InitSummary {
         let verb = if *is_new { "Created" } else { "Updated" };
         let mut text =
             format!("{verb} the files of the ledger {} in {}\n", deployment.ledger, directory.path("").display());
-        for (name, value) in deployment.summary() {
+        for (name, value) in deployment.summary_rows() {
             text.push_str(&format!("\n  {name:<24}{value}"));
         }
         text.push_str("\n\nRetention:");

@@ -134,12 +134,12 @@ fn open_hsm_key(arguments: &KeyArguments, uri: &pkcs11::Uri) -> anyhow::Result<P
     if arguments.retry_pin {
         pkcs11::clear_rejected_pins(uri)?;
     }
-    let generate = |algorithm| pkcs11::TokenKey::open_or_generate(uri, algorithm);
+    let generate = |algorithm| pkcs11::TokenSigningKey::open_or_generate(uri, algorithm);
     let key = match arguments.algorithm {
         Some(Algorithm::P256) if arguments.party_file.is_some() => bail!(P256_FOUNDING_KEY_ERROR),
         Some(Algorithm::P256) => generate(pkcs11::Algorithm::P256),
         Some(Algorithm::Ed25519) => generate(pkcs11::Algorithm::Ed25519),
-        None => match pkcs11::TokenKey::open(uri) {
+        None => match pkcs11::TokenSigningKey::open(uri) {
             Err(pkcs11::Fault::KeyNotFound) if arguments.policy => generate(pkcs11::Algorithm::Ed25519),
             opened => opened,
         },
@@ -163,7 +163,7 @@ fn open_file_key(arguments: &KeyArguments, source: &KeySource) -> anyhow::Result
     }
     let file = KeyFile {
         path,
-        accept_lost: arguments.accept_lost.as_deref(),
+        accept_lost_flag_value: arguments.accept_lost.as_deref(),
         loss_consequence: "The file will contain a new key, which you must register with the ledger",
     };
     Ok(file.open(|| file.is_in_inventory())?.party().into())

@@ -27,11 +27,11 @@ fn format_with_unit(value: LimitValue) -> String {
     }
 }
 
-pub(super) fn text() -> String {
+pub(super) fn render_text() -> String {
     all_limits().map(|limit| format!("{:>8}  {}\n", format_with_unit(limit.value), limit.description)).collect()
 }
 
-pub(super) fn json() -> Value {
+pub(super) fn render_json() -> Value {
     let number = |value| match value {
         LimitValue::Count(number) | LimitValue::Bytes(number) => json!(number),
         LimitValue::Time(time) => json!(time.as_millis()),
@@ -40,7 +40,7 @@ pub(super) fn json() -> Value {
 }
 
 /// Renders the limits as Markdown, for docs/reference/limits.md.
-pub(super) fn markdown() -> String {
+pub(super) fn render_markdown() -> String {
     let table = |limits: Vec<Limit>| {
         let rows =
             limits.iter().map(|limit| format!("| {} | {} |\n", limit.description, format_with_unit(limit.value)));

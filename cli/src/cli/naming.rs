@@ -14,13 +14,13 @@ pub(crate) struct NameFormatter {
     address_book: AddressBook,
     descriptions: BTreeMap<AssetType, AssetDescription>,
     /// Whether a party that is not in the address book is shown as a `party1…` address instead of a hexadecimal key.
-    uses_addresses: bool,
+    shows_unnamed_parties_as_addresses: bool,
 }
 
 impl NameFormatter {
     /// Creates a formatter that shows each party by its address book name, or else by its address.
     pub(super) fn with_address_book(book: &AddressBook) -> Self {
-        Self { address_book: book.clone(), uses_addresses: true, ..Self::default() }
+        Self { address_book: book.clone(), shows_unnamed_parties_as_addresses: true, ..Self::default() }
     }
 
     pub(super) fn with_descriptions(self, descriptions: impl Iterator<Item = AssetDescription>) -> Self {
@@ -33,7 +33,7 @@ impl NameFormatter {
         assets: impl IntoIterator<Item = AssetType>,
     ) -> Result<Self, Problem> {
         let descriptions = holdings::descriptions(client, assets.into_iter().collect()).await?;
-        Ok(Self { address_book: book.clone(), descriptions, uses_addresses: false })
+        Ok(Self { address_book: book.clone(), descriptions, shows_unnamed_parties_as_addresses: false })
     }
 
     pub(super) fn description(&self, asset: &AssetType) -> Option<&AssetDescription> {
@@ -41,7 +41,8 @@ impl NameFormatter {
     }
 
     pub(super) fn format_party(&self, party: &Party) -> String {
-        let format_unnamed_party = || if self.uses_addresses { party.address() } else { party.to_string() };
+        let format_unnamed_party =
+            || if self.shows_unnamed_parties_as_addresses { party.address() } else { party.to_string() };
         self.address_book.name_of(party).map_or_else(format_unnamed_party, isolate_right_to_left)
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::node::config::{NodeConfig, NodeSettings};
-use ::node::gateway::SubmissionDelays;
+use ::node::gateway::SubmissionDelayModel;
 use ::node::roles::RunningNode;
 use clap::Args;
 use service::telemetry::print_exit_message;
@@ -46,7 +46,7 @@ impl NodeArgs {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         match self.config()? {
             None => Ok(ExitCode::SUCCESS),
-            Some(config) if config.cost_model.is_some() => harness::exec_harness(),
+            Some(config) if config.benchmark_cost_model.is_some() => harness::exec_harness(),
             Some(config) => self.serve(config, None).await,
         }
     }
@@ -66,10 +66,10 @@ impl NodeArgs {
     pub async fn serve(
         self,
         config: NodeConfig,
-        delays: Option<Arc<dyn SubmissionDelays>>,
+        delays: Option<Arc<dyn SubmissionDelayModel>>,
     ) -> anyhow::Result<ExitCode> {
         role::init_telemetry("node", config.log_format);
-        let mut stop_signal = std::pin::pin!(super::signals::stop_requested(self.role.attached));
+        let mut stop_signal = std::pin::pin!(super::signals::wait_for_stop_request(self.role.attached));
         let start_up = RunningNode::start_with_delays(config, delays);
         let mut node = tokio::select! {
             // Poll the start-up first, so that a wrong key or certificate is reported even if a stop signal is already

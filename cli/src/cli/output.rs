@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use ::bench::report::ProofMetrics;
-use ::bench::report::{Latency, Report, ResourceUsage};
+use ::bench::report::{LatencyPercentiles, Report, ResourceUsage};
 use ::bench::sustained::SustainedThroughput;
 use anyhow::Context as _;
 use client::party_file::{is_party_file, is_policy_key};
@@ -14,10 +14,10 @@ pub(crate) fn emit_report(report: &Report, file: Option<&Path>, json: bool) -> a
     if json {
         println!("{}", report.to_json());
     } else {
-        print(report);
+        print_text_report(report);
     }
     match file {
-        Some(file) => write(file, &report.to_json()),
+        Some(file) => write_report_file(file, &report.to_json()),
         None => Ok(()),
     }
 }
@@ -26,7 +26,7 @@ pub(crate) fn emit_report(report: &Report, file: Option<&Path>, json: bool) -> a
 /// includes every run.
 pub fn print_run_report(report: &Report, json: bool) {
     if !json {
-        print(report);
+        print_text_report(report);
     }
 }
 
@@ -37,14 +37,14 @@ pub fn emit_summary(report: &Report, file: Option<&Path>, json: bool) -> anyhow:
         println!("{}", report.to_json());
     }
     match file {
-        Some(file) => write(file, &report.to_json()),
+        Some(file) => write_report_file(file, &report.to_json()),
         None => Ok(()),
     }
 }
 
 /// Writes an HTML page.
 pub fn write_html(file: &Path, html: &str) -> anyhow::Result<()> {
-    write(file, html)?;
+    write_report_file(file, html)?;
     eprintln!("Wrote {}", file.display());
     Ok(())
 }
@@ -53,15 +53,15 @@ pub fn write_html(file: &Path, html: &str) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the file contains a private key, or cannot be written.
-pub fn write(file: &Path, text: &str) -> anyhow::Result<()> {
+pub fn write_report_file(file: &Path, text: &str) -> anyhow::Result<()> {
     ensure_not_key_file(file)?;
     std::fs::write(file, format!("{text}\n")).with_context(|| format!("writing the report to {}", file.display()))
 }
 
 /// Fails if writing this file would destroy a private key.
 pub(crate) fn ensure_not_key_file(file: &Path) -> anyhow::Result<()> {
-    const KEY_BYTES_MAX: u64 = 64 * 1024;
-    let is_small = std::fs::metadata(file).is_ok_and(|found| found.is_file() && found.len() <= KEY_BYTES_MAX);
+    const KEY_FILE_BYTES_MAX: u64 = 64 * 1024;
+    let is_small = std::fs::metadata(file).is_ok_and(|found| found.is_file() && found.len() <= KEY_FILE_BYTES_MAX);
     let content = is_small.then(|| seams::files::read_text(file).ok()).flatten().unwrap_or_default();
     let is_seed = hex::decode(content.trim()).is_ok_and(|seed| seed.len() == 32);
     anyhow::ensure!(
@@ -72,7 +72,7 @@ pub(crate) fn ensure_not_key_file(file: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn print(report: &Report) {
+fn print_text_report(report: &Report) {
     println!("\n{}", report.workload);
     if let Some(graph) = &report.graph {
         print_row(
@@ -220,7 +220,7 @@ const fn yes_or_no(value: bool) -> &'static str {
     if value { "yes" } else { "NO" }
 }
 
-fn format_latency(latency: &Latency) -> String {
+fn format_latency(latency: &LatencyPercentiles) -> String {
     format!(
         "p50 {:.2} ms   p95 {:.2} ms   p99 {:.2} ms   max {:.0} ms",
         latency.p50, latency.p95, latency.p99, latency.max

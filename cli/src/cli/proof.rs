@@ -102,7 +102,7 @@ struct ProvedBatch {
 
 async fn show(arguments: ShowArguments) -> anyhow::Result<ExitCode> {
     let expected = arguments.cluster.as_deref().map(ClusterId::of_name);
-    let builder = arguments.endpoints.client()?;
+    let builder = arguments.endpoints.client_builder()?;
     let client = expected.into_iter().fold(builder, client::ClientBuilder::ledger).connect()?;
     let cluster = client.cluster().await?.identity.cluster;
     let start = start_replay(arguments.replay_copy.as_deref(), cluster)?;
@@ -114,7 +114,7 @@ async fn show(arguments: ShowArguments) -> anyhow::Result<ExitCode> {
     let attestations = client.attestations_of(batch).await?;
     let proved_batch = prove(record, replay, attestations)?;
     if let Some(file) = &arguments.svg {
-        output::write(file, &drawing::render_svg(&format!("Batch {}", batch), &proved_batch.graph))?;
+        output::write_report_file(file, &drawing::render_svg(&format!("Batch {}", batch), &proved_batch.graph))?;
         eprintln!("Wrote {}", file.display());
     }
     if let Some(directory) = &arguments.smt_lib {
@@ -196,7 +196,7 @@ fn write_smt_files(directory: &Path, chunks: &[&Chunk]) -> anyhow::Result<()> {
     bar.finish_and_clear();
     let (patterns, lemmas) = (export::pattern_files(chunks)?, export::lemma_files());
     for file in patterns.iter().chain(&lemmas).chain([&batch]) {
-        output::write(&directory.join(format!("{}.smt2", file.name)), &file.text)?;
+        output::write_report_file(&directory.join(format!("{}.smt2", file.name)), &file.text)?;
     }
     eprintln!("Wrote {} obligations to {}", patterns.len() + lemmas.len() + 1, directory.display());
     eprintln!("{}.smt2 is the whole batch. The other files are its patterns and the lemmas", batch.name);
@@ -205,7 +205,7 @@ fn write_smt_files(directory: &Path, chunks: &[&Chunk]) -> anyhow::Result<()> {
 
 fn prove(record: BatchRecord, mut replay: Replay, attestations: Vec<Numbered>) -> anyhow::Result<ProvedBatch> {
     let batch_claims = BatchClaims::from_record(&record)?;
-    let unsplit = collect::chunks_with_limit(&batch_claims, &replay, usize::MAX);
+    let unsplit = collect::build_chunks_with_limit(&batch_claims, &replay, usize::MAX);
     let [unsplit] = unsplit.as_slice() else { bail!("the batch's transactions are not contiguous") };
     let graph = Graph::from_chunk(unsplit)
         .map_err(|finding| anyhow::anyhow!("the evidence does not form a graph: {finding}"))?;
@@ -233,7 +233,7 @@ fn prove(record: BatchRecord, mut replay: Replay, attestations: Vec<Numbered>) -
 fn proved_statements(ProvedBatch { verdict, graph, scope, .. }: &ProvedBatch) -> Vec<String> {
     let ProofScope {
         output_count: outputs,
-        shared_output_count: shared_outputs,
+        multi_transaction_output_count: shared_outputs,
         terms_and_note_count: terms_and_notes,
         group_count: groups,
         signed_head_count: signed_heads,
@@ -274,7 +274,7 @@ fn proved_statements(ProvedBatch { verdict, graph, scope, .. }: &ProvedBatch) ->
 fn component_sizes(graph: &Graph) -> BTreeMap<usize, usize> {
     let mut members: BTreeMap<usize, usize> = BTreeMap::new();
     for node in &graph.nodes {
-        *members.entry(node.component).or_default() += 1;
+        *members.entry(node.component_index).or_default() += 1;
     }
     let mut sizes = BTreeMap::new();
     for size in members.into_values() {
@@ -299,8 +299,8 @@ fn to_json(proved_batch: &ProvedBatch) -> Value {
             "write_after_write": graph.conflict_count(ConflictKind::WriteAfterWrite),
             "write_after_read": graph.conflict_count(ConflictKind::WriteAfterRead),
         },
-        "levels": graph.level_count,
-        "width": graph.width,
+        "levels": graph.dependency_level_count,
+        "width": graph.parallelism_max,
         "critical_path": graph.critical_path.iter().filter_map(sequence).collect::<Vec<_>>(),
         "components": graph.component_count,
         "component_sizes": component_sizes(graph).iter().map(|(size, count)| json!({ "transactions": size, "count": count })).collect::<Vec<_>>(),
@@ -317,7 +317,7 @@ fn to_json(proved_batch: &ProvedBatch) -> Value {
         "proved": proved_statements(proved_batch),
         "verdict": verdict_name(verdict),
         "why": (!verdict.is_proved()).then(|| verdict.to_string()),
-        "attestations": attestations.iter().map(|it| json::attestation(it.number, &it.attestation)).collect::<Vec<_>>(),
+        "attestations": attestations.iter().map(|it| json::attestation_to_json(it.number, &it.attestation)).collect::<Vec<_>>(),
     })
 }
 
@@ -370,7 +370,10 @@ fn print(proved_batch: &ProvedBatch) {
             graph.conflict_count(ConflictKind::WriteAfterRead)
         ),
     );
-    line("parallel", format!("{} levels, the largest has {} transactions", graph.level_count, graph.width));
+    line(
+        "parallel",
+        format!("{} levels, the largest has {} transactions", graph.dependency_level_count, graph.parallelism_max),
+    );
     let path = graph.critical_path.iter().filter_map(|index| graph.nodes.get(*index)).take(PRINTED_TRANSACTIONS_MAX);
     let path: Vec<String> = path.map(|node| node.sequence.to_string()).collect();
     let ellipsis = if graph.critical_path.len() > PRINTED_TRANSACTIONS_MAX { " ▸ …" } else { "" };

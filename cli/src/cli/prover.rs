@@ -24,7 +24,7 @@ use service::load_tls_identity;
 use tls::Role;
 
 use super::role::{self, RoleArgs};
-use archive::{ArchiveAccess, LazyArchive};
+use archive::{ArchiveAccessConfig, LazyArchive};
 use metrics::ProverMetrics;
 use peer::PeerProver;
 use report::ProverStatusReporter;
@@ -60,7 +60,7 @@ pub(super) struct ProverArgs {
 fn build_attester_dependencies(
     nodes: &Access,
     peers: &[PeerProver],
-    archive: Option<&ArchiveAccess>,
+    archive: Option<&ArchiveAccessConfig>,
 ) -> anyhow::Result<AttesterDependencies> {
     let mut dependencies = AttesterDependencies::for_nodes(nodes)?;
     for peer in peers {
@@ -76,20 +76,23 @@ impl ProverArgs {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         let Some(config) = self.role.config::<ProverConfig>()? else { return Ok(ExitCode::SUCCESS) };
         role::init_telemetry("prover", config.log_format);
-        let stop_signal = super::signals::stop_requested(self.role.attached);
+        let stop_signal = super::signals::wait_for_stop_request(self.role.attached);
         let key = key::load_or_create_prover_key(&config)?;
         let tls = load_tls_identity(config.tls.as_ref(), Role::Prover, config.http_listen)?;
-        let addresses = config.nodes.as_slice().iter().map(|node| node.as_str().to_owned()).collect();
+        let addresses = config.node_addresses.as_slice().iter().map(|node| node.as_str().to_owned()).collect();
         let nodes = Access { addresses, tls: tls.clone() };
         let mut options =
-            AttesterOptions::new(ClusterId::of_name(&config.cluster), key.clone(), config.data_dir.clone());
+            AttesterOptions::new(ClusterId::of_name(&config.cluster_name), key.clone(), config.data_dir.clone());
         options.attestation_interval = config.attest_interval;
         options.initial_checkpoint = config.initial_checkpoint;
-        options.replay_archive_options =
-            Some(ReplayArchiveOptions { open: state::open_archive, recent_row_count: ARCHIVE_THRESHOLD_ROWS });
+        options.replay_archive_options = Some(ReplayArchiveOptions {
+            open_archive: state::open_archive,
+            in_memory_row_count: ARCHIVE_THRESHOLD_ROWS,
+        });
         options.previous_key = config.previous_key;
         options.worker_count = config.worker_count;
-        let peers: Vec<_> = config.peers.into_iter().map(|address| PeerProver { address, tls: tls.clone() }).collect();
+        let peers: Vec<_> =
+            config.peer_addresses.into_iter().map(|address| PeerProver { address, tls: tls.clone() }).collect();
         let dependencies = build_attester_dependencies(&nodes, &peers, config.archive.as_ref())?;
         let lemmas = tokio::task::spawn_blocking(prover::lemmas::prove_once).await?.map_err(anyhow::Error::msg)?;
         tracing::info!(lemmas, encoder = prover::ENCODER_VERSION, "proved the lemmas");
@@ -102,21 +105,21 @@ impl ProverArgs {
             let prover = Arc::clone(&prover);
             Arc::new(move |before| prover.checkpoint_before(before))
         };
-        let ledger = nodes.client().ledger(ClusterId::of_name(&config.cluster)).connect()?;
+        let ledger = nodes.client().ledger(ClusterId::of_name(&config.cluster_name)).connect()?;
         let process = ProcessHealth::new(tls.clone());
         process.watch_directory(&config.data_dir, &[])?;
         let health = HealthMonitor::new(process, {
             let metrics = metrics.clone();
             move |report| metrics().check_health(report)
         });
-        let status = http::status_router(config.cluster.clone(), key.party(), metrics.clone());
+        let status = http::status_router(config.cluster_name.clone(), key.party(), metrics.clone());
         let router = http::router(metrics, checkpoints, ledger.clone(), health.clone(), status);
         let http_server = HttpServer::serve(config.http_listen, router, tls.as_ref()).await?;
         let reporter = ProverStatusReporter {
-            cluster: config.cluster.clone(),
-            key: key.party(),
-            nodes: dependencies.nodes,
-            ledger,
+            cluster_name: config.cluster_name.clone(),
+            prover_public_key: key.party(),
+            nodes: dependencies.named_node_clients,
+            ledger_client: ledger,
             tls,
             health: health.clone(),
             peers,
@@ -125,7 +128,7 @@ impl ProverArgs {
         let (http, key) = (http_server.address(), key.party().to_string());
         tracing::info!(%http, %key, solver = prover::solver_version(), "proving");
         if self.role.ready_json {
-            let ready = json!({ "role": "prover", "cluster": config.cluster, "http": http, "key": key, "pid": std::process::id() });
+            let ready = json!({ "role": "prover", "cluster": config.cluster_name, "http": http, "key": key, "pid": std::process::id() });
             let mut out = std::io::stdout().lock();
             writeln!(out, "{ready}")?;
             out.flush()?;

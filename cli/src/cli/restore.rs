@@ -60,7 +60,7 @@ pub(crate) struct RestoreArguments {
 pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode> {
     let RestoreArguments { directory, recovery, cluster, id, advertise, data_dir, hold, json: as_json } = arguments;
     let successor = RestoreTarget { node: id, address: Address::new(advertise), data_dir, force_restore_hold: hold };
-    let (backup, pin) = recovery.open(&directory).await.map_err(|fault| backup_error(fault, as_json))?;
+    let (backup, pin) = recovery.open_backup(&directory).await.map_err(|fault| backup_error(fault, as_json))?;
     let restore_attempt = tokio::task::spawn_blocking(move || {
         let restore_attempt = restore_ledger(backup, &cluster, &successor);
         restore_attempt.map(|(backup, restored)| (backup, restored, successor))
@@ -80,7 +80,7 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
             "node": successor.node,
             "address": successor.address.as_str(),
             "data_dir": successor.data_dir.display().to_string(),
-            "cluster": backup.manifest().cluster(),
+            "cluster": backup.manifest().cluster_name(),
             "head": json::head(head),
             "live_outputs": restored.contents.unspent_output_count,
             "state": restored.contents.state_hash.map(|state| state.to_string()),
@@ -99,10 +99,10 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
          start only this node, with the same id, ledger name, address and directory:\n  \
          seriatim node --id {node} --cluster {} --data-dir {} --advertise {address} --listen \
          ADDRESS:PORT",
-        shell::quote(backup.manifest().cluster()),
+        shell::quote(backup.manifest().cluster_name()),
         shell::quote_path(&successor.data_dir),
         node = successor.node,
-        cluster = backup.manifest().cluster(),
+        cluster = backup.manifest().cluster_name(),
         data = successor.data_dir.display(),
         size = head.size,
         batch = head.batch,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use ::node::roles::ReadyInfo;
 use clap::Args;
-use service::settings::{ConfigFault, LogFormat, Settings, read_file};
+use service::settings::{ConfigFault, LogFormat, Settings, read_settings_file};
 use service::telemetry;
 
 /// Command-line options shared by all server processes.
@@ -36,7 +36,7 @@ impl<S: Args + Settings> RoleArgs<S> {
     where
         C: TryFrom<S, Error = ConfigFault>,
     {
-        let file = self.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
+        let file = self.config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default();
         let settings = self.settings.clone().or(file);
         if self.print_config {
             print!("{}", toml::to_string(&settings)?);

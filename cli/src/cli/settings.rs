@@ -67,12 +67,12 @@ fn all_settings() -> Vec<Setting> {
 }
 
 /// Returns the descriptions of all settings as a JSON array.
-pub(super) fn json() -> Value {
+pub(super) fn render_json() -> Value {
     all_settings().iter().map(Setting::json).collect()
 }
 
 /// Returns the descriptions of all settings as text, one per line.
-pub(super) fn text() -> String {
+pub(super) fn render_text() -> String {
     let mut text = String::new();
     for Setting { role, flag, environment_variable, description, .. } in all_settings() {
         writeln!(text, "{role:<9}  --{flag:<26} {environment_variable:<34} {description}")
@@ -82,7 +82,7 @@ pub(super) fn text() -> String {
 }
 
 /// Renders all settings as Markdown, for docs/reference/configuration.md.
-pub(super) fn markdown() -> String {
+pub(super) fn render_markdown() -> String {
     let mut page = "\
 # Configuration
 

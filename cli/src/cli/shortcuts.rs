@@ -9,7 +9,7 @@ use clap::Command;
 /// The words that name a command, such as `["admin", "status"]`.
 type CommandPath = &'static [&'static str];
 
-const STATUS_TARGET: CommandPath = &["admin", "status"];
+const STATUS_COMMAND_PATH: CommandPath = &["admin", "status"];
 /// The subcommands of `seriatim backup`, each with the command for which it is an alias.
 const BACKUP_SHORTCUTS: [(&str, CommandPath); 5] = [
     ("create", &["admin", "backup"]),
@@ -28,7 +28,7 @@ pub(super) fn add_shortcuts(root_command: Command) -> Command {
     for (order, (name, target)) in BACKUP_SHORTCUTS.into_iter().enumerate() {
         backup = backup.subcommand(clone_command(&root_command, target).name(name).display_order(order));
     }
-    let status = clone_command(&root_command, STATUS_TARGET);
+    let status = clone_command(&root_command, STATUS_COMMAND_PATH);
     root_command.subcommand(status).subcommand(backup)
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn expand_shortcut(arguments: &[OsString]) -> Vec<OsString> {
     // Find the command's name by skipping `--json`, which is the only option that can precede it.
     let mut words = arguments.iter().enumerate().skip(1).filter(|(_, word)| *word != "--json");
     let shortcut = match (words.next(), words.next()) {
-        (Some((first, word)), _) if word == "status" => Some((first, first, STATUS_TARGET)),
+        (Some((first, word)), _) if word == "status" => Some((first, first, STATUS_COMMAND_PATH)),
         (Some((first, word)), Some((last, action))) if word == "backup" => {
             BACKUP_SHORTCUTS.into_iter().find(|(name, _)| action == name).map(|(_, target)| (first, last, target))
         }

@@ -28,7 +28,7 @@ pub fn exit_on_signals() {
 pub async fn run_until_signal(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
     tokio::select! {
         result = command => result,
-        () = stop_requested(false) => Ok(report_interrupted()),
+        () = wait_for_stop_request(false) => Ok(report_interrupted()),
     }
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn report_interrupted() -> ExitCode {
 
 /// Waits for SIGTERM or SIGINT or, if `attached` is set, for standard input to close. The signal handlers are installed
 /// immediately rather than on the first poll, so they are in place before any other `select!` branch runs.
-pub(crate) fn stop_requested(attached: bool) -> impl Future<Output = ()> {
+pub(crate) fn wait_for_stop_request(attached: bool) -> impl Future<Output = ()> {
     let input_closed = async move {
         if !attached {
             std::future::pending::<()>().await;

@@ -29,10 +29,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of bytes to include from the end of each log.
 const LOG_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// The length of a private key in a key file, in hexadecimal digits.
-const KEY_DIGITS: usize = 64;
+const PRIVATE_KEY_HEX_LENGTH: usize = 64;
 
 /// The file name that means standard output.
-const STANDARD_OUTPUT: &str = "-";
+const STDOUT_FILE_NAME: &str = "-";
 
 const REDACTED: &str = "[struck out]";
 /// Settings and variables whose names have one of these suffixes are redacted.
@@ -82,18 +82,18 @@ pub(crate) struct SupportArguments {
 /// The files collected for a support bundle, and the error for each file that could not be collected.
 #[derive(Debug, Default)]
 struct SupportFiles {
-    contents: BTreeMap<String, String>,
+    contents_by_file_name: BTreeMap<String, String>,
     errors_by_file_name: BTreeMap<String, String>,
 }
 
 impl SupportFiles {
     fn names(&self) -> Vec<&String> {
-        self.contents.keys().collect()
+        self.contents_by_file_name.keys().collect()
     }
 
     fn add(&mut self, name: impl Into<String>, content: anyhow::Result<String>) {
         match content {
-            Ok(content) => drop(self.contents.insert(name.into(), content)),
+            Ok(content) => drop(self.contents_by_file_name.insert(name.into(), content)),
             Err(reason) => drop(self.errors_by_file_name.insert(name.into(), format!("{reason:#}"))),
         }
     }
@@ -103,8 +103,8 @@ pub(crate) async fn run(arguments: SupportArguments) -> anyhow::Result<ExitCode>
     let identity = arguments.endpoints.tls.anonymous_identity()?;
     let status = admin::status_json(&arguments.endpoints).await.map_err(|problem| anyhow!("{problem}"));
     let parts = collect_support_files(&arguments, status, identity.as_ref()).await;
-    let (out, files) = (arguments.out.display(), parts.contents.len());
-    write_archive(&arguments.out, &parts.contents).with_context(|| format!("{out} cannot be written"))?;
+    let (out, files) = (arguments.out.display(), parts.contents_by_file_name.len());
+    write_archive(&arguments.out, &parts.contents_by_file_name).with_context(|| format!("{out} cannot be written"))?;
     let message = if arguments.json {
         format!(
             "{:#}",
@@ -114,7 +114,7 @@ pub(crate) async fn run(arguments: SupportArguments) -> anyhow::Result<ExitCode>
         let missing = parts.errors_by_file_name.iter().map(|(name, reason)| format!("\n  missing: {name}: {reason}"));
         format!("{out}: {files} files{}", missing.collect::<String>())
     };
-    if arguments.out == Path::new(STANDARD_OUTPUT) {
+    if arguments.out == Path::new(STDOUT_FILE_NAME) {
         eprintln!("{message}");
     } else {
         println!("{message}");
@@ -128,8 +128,8 @@ async fn collect_support_files(
     status: anyhow::Result<Value>,
     identity: Option<&TlsIdentity>,
 ) -> SupportFiles {
-    let settings: Vec<anyhow::Result<String>> = arguments.config.iter().map(|file| read(file)).collect();
-    let configured_key_files = settings.iter().filter_map(|text| text.as_deref().ok()).flat_map(key_files);
+    let settings: Vec<anyhow::Result<String>> = arguments.config.iter().map(|file| read_text_file(file)).collect();
+    let configured_key_files = settings.iter().filter_map(|text| text.as_deref().ok()).flat_map(key_files_in_settings);
     let explicit_key_files = arguments.key_file.iter().map(PathBuf::as_path).chain(arguments.endpoints.tls.key_file());
     let secrets = Secrets::from_files(
         explicit_key_files.map(Path::to_owned).chain(configured_key_files).chain(environment_key_files()),
@@ -162,7 +162,7 @@ async fn collect_support_files(
     parts
 }
 
-fn read(file: &Path) -> anyhow::Result<String> {
+fn read_text_file(file: &Path) -> anyhow::Result<String> {
     seams::files::read_text(file).with_context(|| format!("{} cannot be read", file.display()))
 }
 
@@ -240,7 +240,7 @@ fn safe_file_name(name: &str) -> String {
 
 /// Writes the support bundle to a new file that only this user can read, or to standard output.
 fn write_archive(out: &Path, parts: &BTreeMap<String, String>) -> io::Result<()> {
-    if out == Path::new(STANDARD_OUTPUT) {
+    if out == Path::new(STDOUT_FILE_NAME) {
         return write_archive_to(io::stdout().lock(), parts)?.flush();
     }
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(out)?;
@@ -260,7 +260,7 @@ fn write_archive_to<W: Write>(out: W, parts: &BTreeMap<String, String>) -> io::R
 }
 
 /// Returns the key file paths in the TOML text `settings`, and the default key paths in its data directory.
-fn key_files(settings: &str) -> Vec<PathBuf> {
+fn key_files_in_settings(settings: &str) -> Vec<PathBuf> {
     let Ok(settings) = settings.parse::<toml::Table>() else { return Vec::new() };
     let paths = |ending: &'static str| {
         let matching_settings = settings.iter().filter(move |(name, _)| name.replace('-', "_").ends_with(ending));
@@ -291,7 +291,7 @@ impl Secrets {
         let lines = content.flat_map(|text| text.lines().map(|line| line.trim().to_owned()).collect::<Vec<_>>());
         // Ignore lines that are too short to be keys, because redacting a short string could remove much unrelated
         // text.
-        let mut secrets: Vec<String> = lines.filter(|line| line.len() >= KEY_DIGITS / 2).collect();
+        let mut secrets: Vec<String> = lines.filter(|line| line.len() >= PRIVATE_KEY_HEX_LENGTH / 2).collect();
         let case_variants: Vec<String> =
             secrets.iter().flat_map(|secret| [secret.to_ascii_lowercase(), secret.to_ascii_uppercase()]).collect();
         secrets.extend(case_variants);
@@ -319,7 +319,7 @@ impl Secrets {
 
 /// Whether a line looks like a private key.
 fn looks_like_private_key(line: &str) -> bool {
-    line.len() == KEY_DIGITS && line.bytes().all(|byte| byte.is_ascii_hexdigit())
+    line.len() == PRIVATE_KEY_HEX_LENGTH && line.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Redacts the value of each setting whose name suggests that it is a secret. Expects one setting per line.
@@ -369,7 +369,7 @@ mod tests {
 
     #[test]
     fn key_files_include_configured_and_default_paths() {
-        let named = key_files("key-file = \"/k/own.key\"\ntls-key = \"/k/tls.key\"\ndata-dir = \"/d\"");
+        let named = key_files_in_settings("key-file = \"/k/own.key\"\ntls-key = \"/k/tls.key\"\ndata-dir = \"/d\"");
         for file in ["/k/own.key", "/k/tls.key", "/d/node.key", "/d/prover.key"] {
             assert!(named.contains(&PathBuf::from(file)), "{named:?}");
         }

@@ -12,7 +12,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::{Head, SignedHead};
 use serde_json::{Value, json};
 
-use super::backups::{ArchiveSource, format_log_time};
+use super::backups::{ArchiveSourceArguments, format_log_time};
 use super::endpoints::{Endpoints, EndpointsWithLedgerName};
 
 /// The default name of a trust file.
@@ -68,7 +68,7 @@ enum TrustCommand {
         #[arg(long)]
         accept_history: bool,
         #[command(flatten)]
-        archive: ArchiveSource,
+        archive: ArchiveSourceArguments,
     },
 }
 
@@ -132,7 +132,7 @@ async fn init(
     expected: Option<Fingerprint>,
     as_json: bool,
 ) -> anyhow::Result<()> {
-    let trust = with_waiting_notice(Trust::fetch(&endpoints.client()?.connect()?, expected)).await?;
+    let trust = with_waiting_notice(Trust::fetch(&endpoints.client_builder()?.connect()?, expected)).await?;
     let file = TrustFile::create(path, trust)?;
     if as_json {
         let mut view = trust_file_json(&file);
@@ -182,12 +182,13 @@ fn show(path: PathBuf, expected: Option<Fingerprint>, as_json: bool) -> anyhow::
 async fn update(
     path: PathBuf,
     endpoints: &Endpoints,
-    archive: &ArchiveSource,
+    archive: &ArchiveSourceArguments,
     acceptance: Acceptance,
     as_json: bool,
 ) -> anyhow::Result<()> {
     let mut file = TrustFile::open(path)?;
-    let client = endpoints.client()?.ledger(file.trust().cluster()).connect()?.with_archive(archive.open().await?);
+    let client =
+        endpoints.client_builder()?.ledger(file.trust().cluster()).connect()?.with_archive(archive.open().await?);
     let previous_fingerprint = file.trust().fingerprint();
     let update = with_waiting_notice(file.update(&client, acceptance)).await?;
     update.warnings.iter().for_each(|warning| eprintln!("warning: {}", visible_text(warning)));

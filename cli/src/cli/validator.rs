@@ -30,7 +30,7 @@ impl ValidatorArgs {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         let Some(config) = self.role.config::<ValidatorConfig>()? else { return Ok(ExitCode::SUCCESS) };
         role::init_telemetry("validator", config.log_format);
-        let stop_signal = super::signals::stop_requested(self.role.attached);
+        let stop_signal = super::signals::wait_for_stop_request(self.role.attached);
         let validator = RunningValidator::start(config).await?;
         role::print_ready(validator.ready_info(), self.role.ready_json)?;
         stop_signal.await;

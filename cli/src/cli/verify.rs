@@ -24,7 +24,7 @@ pub(crate) enum VerifyCommand {
     Receipt(receipt::ReceiptArguments),
     Proof(settlement::SettlementProofArguments),
     Attestation(proofs::AttestationArguments),
-    Ledger(audit::LedgerArguments),
+    Ledger(audit::VerifyLedgerArguments),
     Backup(backup::VerifyBackupArguments),
 }
 

@@ -18,12 +18,17 @@ const FRAME_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Redraws the cluster view on standard error every second, until the future is dropped. Does nothing if standard error
 /// is not a terminal.
-pub async fn draw(nodes: Access, meter: Arc<Meter>, run_duration: Option<Duration>) {
-    draw_with_footer(String::new(), nodes, meter, run_duration).await;
+pub async fn draw_cluster_view(nodes: Access, meter: Arc<Meter>, run_duration: Option<Duration>) {
+    draw_cluster_view_with_footer(String::new(), nodes, meter, run_duration).await;
 }
 
-/// Draws the cluster view like [`draw`], with the lines of `footer` below it.
-pub(super) async fn draw_with_footer(footer: String, nodes: Access, meter: Arc<Meter>, run_duration: Option<Duration>) {
+/// Draws the cluster view like [`draw_cluster_view`], with the lines of `footer` below it.
+pub(super) async fn draw_cluster_view_with_footer(
+    footer: String,
+    nodes: Access,
+    meter: Arc<Meter>,
+    run_duration: Option<Duration>,
+) {
     if !std::io::stderr().is_terminal() {
         return;
     }
@@ -98,9 +103,9 @@ fn render_frame(
         match &view.status {
             Some(status) => line(format!(
                 "  {:<5} {:<10} {:>5} {:>10} {batch:>9}  {hash:<18} {}",
-                view.node, status.role, status.term, status.applied_index, status.health
+                view.node_id, status.role, status.term, status.applied_index, status.health
             )),
-            None => line(format!("  {:<5} {:<10}", view.node, "down")),
+            None => line(format!("  {:<5} {:<10}", view.node_id, "down")),
         }
     }
     text

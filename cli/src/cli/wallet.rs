@@ -106,7 +106,7 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
     let (book, files) = (|| AddressBook::load(&book_file), || KeyFiles::find(&key, &sign_with, needs_all_keys));
     let connect = || {
         let validity = prepare.as_ref().map(|_| submit_within.unwrap_or(REQUEST_VALIDITY));
-        anyhow::Ok(validity.into_iter().fold(endpoints.client()?, client::ClientBuilder::validity).connect()?)
+        anyhow::Ok(validity.into_iter().fold(endpoints.client_builder()?, client::ClientBuilder::validity).connect()?)
     };
     let open = async |party: Option<Party>, consistency| {
         let files = files()?;
@@ -128,16 +128,16 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
             client,
             address_book: book,
             address_book_file: book_file.clone(),
-            json,
+            is_json_output: json,
             request_file: prepare.clone(),
             progress: progress.clone(),
-            reference_warning: std::sync::OnceLock::new(),
+            reference_reuse_warning: std::sync::OnceLock::new(),
             skips_prompts: yes,
-            warns_of_minor_units: !minor_units,
+            should_warn_of_minor_unit_amounts: !minor_units,
             may_prompt: !(json || yes) && stdin().is_terminal() && stderr().is_terminal(),
         })
     };
-    let reader = async || Box::pin(open_for_lookup(connect()?, files())).await;
+    let reader = async || Box::pin(prepare_client_for_reads(connect()?, files())).await;
     let resolve_party = |name: Option<&str>| name.map(|name| anyhow::Ok(book()?.party(name)?)).transpose();
     #[expect(clippy::wildcard_enum_match_arm, reason = "the session matches every command")]
     match command {
@@ -174,8 +174,13 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
         }
         WalletCommand::Settle(arguments) => {
             let (client, keys) = open(None, Consistency::Linearizable).await?;
-            let wallet =
-                settle::SettleContext { client, keys, key_file: key.clone(), address_book: book_file.clone(), json };
+            let wallet = settle::SettleContext {
+                client,
+                keys,
+                key_file: key.clone(),
+                address_book_file: book_file.clone(),
+                is_json_output: json,
+            };
             Box::pin(settle::run(wallet, arguments)).await
         }
         WalletCommand::Rotate(arguments) => Box::pin(session(None).await?.rotate(arguments)).await,
@@ -191,12 +196,13 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
         }
         WalletCommand::Request(RequestCommand::Show(arguments)) => {
             let (request, review) =
-                Box::pin(arguments.review(&book_file, files().ok().as_ref(), connect().ok())).await?;
+                Box::pin(arguments.load_and_check_request(&book_file, files().ok().as_ref(), connect().ok())).await?;
             Ok(request::print(request.describe(&review, &arguments.file), None, json))
         }
         WalletCommand::Request(RequestCommand::Sign(arguments)) => {
             let files = files()?;
-            let (request, review) = Box::pin(arguments.review(&book_file, Some(&files), connect().ok())).await?;
+            let (request, review) =
+                Box::pin(arguments.load_and_check_request(&book_file, Some(&files), connect().ok())).await?;
             Box::pin(request::sign(&arguments.file, request, review, &files, yes, json)).await
         }
         WalletCommand::Request(RequestCommand::Merge { file, copies }) => {
@@ -216,7 +222,7 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
 
 /// Prepares the client for a read-only command, and returns it with the wallet's party. If the key cannot be loaded,
 /// the error is returned in place of the party, because only a private ledger requires a key for reads.
-async fn open_for_lookup(
+async fn prepare_client_for_reads(
     client: Client,
     files: anyhow::Result<KeyFiles>,
 ) -> anyhow::Result<(Client, anyhow::Result<Party>)> {

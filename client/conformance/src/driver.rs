@@ -29,16 +29,16 @@ pub struct Driver {
 #[derive(Debug)]
 struct Connection {
     ledger: Ledger,
-    accounts: Mutex<BTreeMap<String, Account>>,
+    accounts_by_name: Mutex<BTreeMap<String, Account>>,
     /// A cache of the assets whose decimals are known, by id. As in a real application, each asset is loaded once, so
     /// that creating an amount needs no request to a node.
-    assets: Mutex<BTreeMap<String, Asset>>,
+    assets_by_id: Mutex<BTreeMap<String, Asset>>,
 }
 
 impl Driver {
     /// Creates a conformance driver that is already connected to `ledger`, for use in the simulator.
     #[must_use]
-    pub fn connected(ledger: Ledger) -> Self {
+    pub fn with_ledger(ledger: Ledger) -> Self {
         Self { connection: Arc::new(Mutex::new(Some(Connection::new(ledger)))) }
     }
 
@@ -50,7 +50,7 @@ impl Driver {
     pub async fn call(&self, request: Value) -> Response {
         let request = RequestFields(&request);
         let call = self.execute(request).boxed();
-        match request.millis("cancel_after_ms")? {
+        match request.parse_duration_ms("cancel_after_ms")? {
             Some(delay) => timeout(delay, call).await.unwrap_or_else(|_elapsed| Err(Failure::cancelled())),
             None => call.await,
         }
@@ -76,7 +76,7 @@ impl Driver {
 
 impl Connection {
     fn new(ledger: Ledger) -> Arc<Self> {
-        Arc::new(Self { ledger, accounts: Mutex::default(), assets: Mutex::default() })
+        Arc::new(Self { ledger, accounts_by_name: Mutex::default(), assets_by_id: Mutex::default() })
     }
 
     async fn call_ledger(&self, operation: &str, request: RequestFields<'_>) -> Response {
@@ -179,19 +179,19 @@ impl Connection {
         } else {
             self.ledger.account(key()?).await?
         };
-        self.accounts.lock().insert(request.get("account")?, account.clone());
+        self.accounts_by_name.lock().insert(request.get("account")?, account.clone());
         Ok(account)
     }
 
     /// Returns the account that the request names, configured with the request's time limits.
     fn account(&self, request: RequestFields<'_>) -> Result<Account, Failure> {
         let name = request.text("account")?;
-        let account = self.accounts.lock().get(name).cloned();
+        let account = self.accounts_by_name.lock().get(name).cloned();
         let mut account = account.ok_or_else(|| Failure::invalid_request(format!("open the account {name} first")))?;
-        if let Some(since_epoch) = request.millis("not_after_ms")? {
+        if let Some(since_epoch) = request.parse_duration_ms("not_after_ms")? {
             account = account.not_after(UNIX_EPOCH + since_epoch);
         }
-        if let Some(timeout) = request.millis("timeout_ms")? {
+        if let Some(timeout) = request.parse_duration_ms("timeout_ms")? {
             account = account.timeout(timeout);
         }
         Ok(account)
@@ -200,13 +200,13 @@ impl Connection {
     async fn load_asset(&self, id: &str) -> Result<Asset, Failure> {
         let asset = self.ledger.asset(id).await?;
         if asset.decimals().is_some() {
-            self.assets.lock().insert(id.to_owned(), asset.clone());
+            self.assets_by_id.lock().insert(id.to_owned(), asset.clone());
         }
         Ok(asset)
     }
 
     async fn get_or_load_asset(&self, id: &str) -> Result<Asset, Failure> {
-        let cached_asset = self.assets.lock().get(id).cloned();
+        let cached_asset = self.assets_by_id.lock().get(id).cloned();
         match cached_asset {
             Some(asset) => Ok(asset),
             None => self.load_asset(id).await,
@@ -259,7 +259,7 @@ impl Connection {
         let deliver = self.parse_amount(request.object("deliver")).await?;
         let receive = self.parse_amount(request.object("receive")).await?;
         let mut trade = Trade::new(request.parse("counterparty")?, deliver, receive);
-        if let Some(validity) = request.millis("expires_in_ms")? {
+        if let Some(validity) = request.parse_duration_ms("expires_in_ms")? {
             trade = trade.expires_in(validity);
         }
         if let Some(reference) = request.get::<Option<String>>("their_reference")? {
@@ -271,7 +271,7 @@ impl Connection {
 
 async fn connect(request: RequestFields<'_>) -> Result<Ledger, Failure> {
     let mut builder = Ledger::builder(request.text("ledger")?).endpoints(request.get::<Vec<String>>("endpoints")?);
-    if let Some(timeout) = request.millis("timeout_ms")? {
+    if let Some(timeout) = request.parse_duration_ms("timeout_ms")? {
         builder = builder.timeout(timeout);
     }
     if let Some(authority) = request.get::<Option<PathBuf>>("ca")? {

@@ -55,7 +55,7 @@ fn parse_policy(request: RequestFields<'_>) -> Result<Policy, Failure> {
         Ok(Quorum::new(fields.get("threshold")?, keys.map_err(|fault| invalid_field(role, &fault))?))
     };
     let policy = Policy::new(quorum("spend")?, quorum("admin")?);
-    Ok(match request.millis("delay_ms")? {
+    Ok(match request.parse_duration_ms("delay_ms")? {
         Some(delay) => policy.with_recovery(quorum("recovery")?, delay),
         None => policy,
     })

@@ -36,7 +36,7 @@ pub enum NoResponse {
 pub struct DriverProcess {
     child: Child,
     next_id: AtomicU64,
-    requests: mpsc::Sender<String>,
+    request_sender: mpsc::Sender<String>,
     pending_requests: Arc<PendingRequests>,
 }
 
@@ -54,7 +54,7 @@ impl DriverProcess {
         let pending_requests = Arc::new(Mutex::new(Ok(BTreeMap::new())));
         tokio::spawn(write_requests(lines, input));
         tokio::spawn(read_responses(output, Arc::clone(&pending_requests)));
-        Ok(Self { child, next_id: AtomicU64::new(1), requests, pending_requests })
+        Ok(Self { child, next_id: AtomicU64::new(1), request_sender: requests, pending_requests })
     }
 
     /// Adds an `id` to a request, sends it and waits for the response, without a time limit. Calls may run concurrently and may
@@ -65,7 +65,7 @@ impl DriverProcess {
     pub fn call(&self, mut request: Value) -> impl Future<Output = Result<Response, NoResponse>> + Send + use<> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         request["id"] = id.into();
-        let (requests, pending_requests) = (self.requests.clone(), Arc::clone(&self.pending_requests));
+        let (requests, pending_requests) = (self.request_sender.clone(), Arc::clone(&self.pending_requests));
         async move {
             let (caller, response) = oneshot::channel();
             pending_requests.lock().as_mut().map_err(|reason| reason.clone())?.insert(id, caller);
@@ -96,7 +96,7 @@ impl DriverProcess {
     /// # Errors
     /// Fails if waiting for the child process fails.
     pub async fn finish(mut self) -> io::Result<ExitStatus> {
-        drop(self.requests);
+        drop(self.request_sender);
         self.child.wait().await
     }
 }

@@ -100,7 +100,7 @@ impl<'a> RequestFields<'a> {
         Ok(self.get::<Option<String>>(name)?.map(|text| text.parse()).transpose()?)
     }
 
-    pub(crate) fn millis(self, name: &str) -> Result<Option<std::time::Duration>, Failure> {
+    pub(crate) fn parse_duration_ms(self, name: &str) -> Result<Option<std::time::Duration>, Failure> {
         Ok(self.get::<Option<u64>>(name)?.map(std::time::Duration::from_millis))
     }
 }

@@ -103,7 +103,7 @@ impl Account {
         Self(ProcessBound::new(Arc::new(AccountHandle { connection, account, timeout: None })))
     }
 
-    pub(crate) fn inner(&self) -> BindingResult<&settle::Account> {
+    pub(crate) fn sdk_account(&self) -> BindingResult<&settle::Account> {
         Ok(&self.0.get()?.account)
     }
 
@@ -343,6 +343,6 @@ impl Account {
     }
 
     fn events(&self, py: Python<'_>, after: Option<&str>, until: Option<&str>) -> PyResult<Events> {
-        Events::start(py, self.inner()?.events(parse_cursor(after)?), until)
+        Events::start(py, self.sdk_account()?.events(parse_cursor(after)?), until)
     }
 }

@@ -15,12 +15,12 @@ use crate::runtime::{self, ProcessBound};
 
 /// A closure that converts a finished call's result to a Python object. It runs on the Python thread that receives the
 /// result.
-pub(crate) type Completion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
+pub(crate) type DeferredPythonResult = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
 /// An asynchronous operation that does not run until Python starts it, either directly or from an asyncio event loop.
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct Call {
-    future: Mutex<Option<BoxFuture<'static, Completion>>>,
+    future: Mutex<Option<BoxFuture<'static, DeferredPythonResult>>>,
     abort: Option<ProcessBound<AbortHandle>>,
 }
 
@@ -30,7 +30,7 @@ impl Call {
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let future = AssertUnwindSafe(future).catch_unwind().map(|result| -> Completion {
+        let future = AssertUnwindSafe(future).catch_unwind().map(|result| -> DeferredPythonResult {
             let result = result.unwrap_or_else(|panic| Err(Failure::from_panic(&*panic)));
             Box::new(move |py| result?.into_py_any(py))
         });
@@ -47,7 +47,7 @@ impl Call {
         Self { abort: Some(ProcessBound::new(abort)), ..Self::uncancellable(future) }
     }
 
-    pub(crate) fn take(&self) -> BindingResult<BoxFuture<'static, Completion>> {
+    pub(crate) fn take_future(&self) -> BindingResult<BoxFuture<'static, DeferredPythonResult>> {
         self.future.lock().take().ok_or_else(|| Failure::invalid("the call has already been started"))
     }
 }
@@ -55,11 +55,11 @@ impl Call {
 #[pymethods]
 impl Call {
     fn start(&self, py: Python<'_>) -> PyResult<Running> {
-        let (future, slot) = (self.take()?, Arc::new(CompletionSlot::default()));
+        let (future, slot) = (self.take_future()?, Arc::new(CompletionSlot::default()));
         let running = Running(ProcessBound::new(Arc::clone(&slot)));
         runtime::current_runtime(py)?.spawn(future.map(move |completion| {
-            *slot.completion.lock() = Some(completion);
-            slot.completion_ready.notify_one();
+            *slot.result.lock() = Some(completion);
+            slot.result_ready.notify_one();
         }));
         Ok(running)
     }
@@ -73,8 +73,8 @@ impl Call {
 
 #[derive(Default)]
 struct CompletionSlot {
-    completion: Mutex<Option<Completion>>,
-    completion_ready: Condvar,
+    result: Mutex<Option<DeferredPythonResult>>,
+    result_ready: Condvar,
 }
 
 /// A handle to a running call, on which a Python thread can block until the result is ready.
@@ -86,9 +86,8 @@ impl Running {
     /// Waits without the GIL. Returns the result in a tuple, or `None` if the call has not finished.
     fn wait(&self, py: Python<'_>, timeout_ms: u64) -> PyResult<Option<(Py<PyAny>,)>> {
         let (slot, timeout) = (self.0.get()?, Duration::from_millis(timeout_ms));
-        let completion = py.detach(|| {
-            slot.completion_ready.wait_timeout_while(slot.completion.lock(), timeout, |slot| slot.is_none()).take()
-        });
+        let completion = py
+            .detach(|| slot.result_ready.wait_timeout_while(slot.result.lock(), timeout, |slot| slot.is_none()).take());
         completion.map(|completion| Ok((completion(py)?,))).transpose()
     }
 }

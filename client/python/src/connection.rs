@@ -50,13 +50,13 @@ pub(crate) struct Connection {
     ledger: settle::Ledger,
     /// A cache of the Rust SDK's assets by id. Python's asset objects contain only plain values, so that they can be
     /// pickled.
-    assets: Mutex<HashMap<String, settle::Asset>>,
+    assets_by_id: Mutex<HashMap<String, settle::Asset>>,
     signing_requests: mpsc::UnboundedSender<SigningQueueEntry>,
 }
 
 impl Connection {
     pub(crate) fn cache_asset(&self, asset: &settle::Asset) -> AssetFields {
-        let mut assets = self.assets.lock();
+        let mut assets = self.assets_by_id.lock();
         if assets.len() >= CACHED_ASSETS_MAX {
             assets.clear();
         }
@@ -65,7 +65,7 @@ impl Connection {
     }
 
     pub(crate) fn cached_asset(&self, id: &str) -> Option<settle::Asset> {
-        self.assets.lock().get(id).cloned()
+        self.assets_by_id.lock().get(id).cloned()
     }
 
     pub(crate) async fn fetch_asset(&self, id: &str) -> BindingResult<settle::Asset> {
@@ -83,7 +83,7 @@ impl Ledger {
         Call::cancellable(async move {
             let ledger = Box::pin(builder.timeout(Duration::from_millis(timeout_ms)).connect()).await?;
             let (signing_requests, queue) = SigningQueue::open();
-            let connection = Connection { ledger, assets: Mutex::default(), signing_requests };
+            let connection = Connection { ledger, assets_by_id: Mutex::default(), signing_requests };
             Ok((Self(ProcessBound::new(Arc::new(connection))), queue))
         })
     }
@@ -171,12 +171,10 @@ impl Ledger {
         let (connection, party, key) = (self.connection()?, party.0, Arc::clone(&founding.0));
         Ok(Call::cancellable(async move {
             let client = connection.ledger.client();
-            Ok(
-                client
-                    .marker_secret(&PolicySigner::new(client, party, vec![key]))
-                    .await
-                    .map_err(settle::Error::from)?,
-            )
+            Ok(client
+                .derive_stop_marker_secret(&PolicySigner::new(client, party, vec![key]))
+                .await
+                .map_err(settle::Error::from)?)
         }))
     }
 
@@ -211,8 +209,10 @@ impl Ledger {
         after: Option<&str>,
         until: Option<&str>,
     ) -> PyResult<Events> {
-        let accounts =
-            accounts.into_iter().map(|account| account.get().inner().cloned()).collect::<BindingResult<Vec<_>>>()?;
+        let accounts = accounts
+            .into_iter()
+            .map(|account| account.get().sdk_account().cloned())
+            .collect::<BindingResult<Vec<_>>>()?;
         Events::start(py, self.0.get()?.ledger.events(&accounts, parse_cursor(after)?).map_err(Failure::from)?, until)
     }
 

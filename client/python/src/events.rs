@@ -49,7 +49,7 @@ struct EventBuffer {
     cursor: Option<Cursor>,
     /// Whether the reader task should fetch events. False initially and after an error, until Python waits for an
     /// event.
-    should_read: bool,
+    should_fetch_events: bool,
     has_ended: bool,
     /// The final cursor, if the stream reached its end without being closed.
     end_cursor: Option<Cursor>,
@@ -57,7 +57,11 @@ struct EventBuffer {
 
 async fn read_ahead(mut events: settle::Events, buffer: watch::Sender<EventBuffer>) {
     let mut changes = buffer.subscribe();
-    while changes.wait_for(|buffer| buffer.should_read && buffer.items.len() < BUFFERED_EVENTS_MAX).await.is_ok() {
+    while changes
+        .wait_for(|buffer| buffer.should_fetch_events && buffer.items.len() < BUFFERED_EVENTS_MAX)
+        .await
+        .is_ok()
+    {
         let next = timeout(IDLE_INTERVAL, AssertUnwindSafe(events.next()).catch_unwind()).await;
         let item = match next {
             Ok(Ok(Ok(None))) => break,
@@ -69,7 +73,7 @@ async fn read_ahead(mut events: settle::Events, buffer: watch::Sender<EventBuffe
             if buffer.has_ended {
                 return false;
             }
-            buffer.should_read = item.as_ref().is_none_or(Result::is_ok);
+            buffer.should_fetch_events = item.as_ref().is_none_or(Result::is_ok);
             buffer.items.extend(item);
             if buffer.items.is_empty() {
                 buffer.cursor = events.cursor();
@@ -98,12 +102,13 @@ impl Events {
     /// Waits for the buffer to receive an event. The call returns false if the timeout elapsed or the stream has ended.
     fn fill(&self, timeout_ms: Option<u64>) -> BindingResult<Call> {
         let buffer = &self.0.get()?.buffer;
-        buffer.send_modify(|buffer| buffer.should_read |= buffer.items.is_empty());
+        buffer.send_modify(|buffer| buffer.should_fetch_events |= buffer.items.is_empty());
         let (mut changes, limit) = (buffer.subscribe(), timeout_ms.map_or(Duration::MAX, Duration::from_millis));
         Ok(Call::cancellable(async move {
             // Also wake up if the prefetch task has paused, so that this consumer can restart it. The task pauses after
             // an error, which another consumer may have removed from the buffer.
-            let ready = changes.wait_for(|buffer| buffer.has_ended || !buffer.items.is_empty() || !buffer.should_read);
+            let ready =
+                changes.wait_for(|buffer| buffer.has_ended || !buffer.items.is_empty() || !buffer.should_fetch_events);
             let ready = timeout(limit, ready).await;
             Ok(matches!(ready, Ok(Ok(buffer)) if !buffer.has_ended || !buffer.items.is_empty()))
         }))

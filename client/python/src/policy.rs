@@ -11,7 +11,7 @@ use ledger::policy::{ChangeRefusal, Policy, PublicKey, Quorum, SignedPolicyChang
 use pyo3::prelude::*;
 
 use crate::failure::{BindingResult, Failure};
-use crate::signer::Content;
+use crate::signer::SigningRequestContent;
 
 /// A signing quorum as a tuple for Python: the signature threshold and the public keys.
 type QuorumFields = (u8, Vec<String>);
@@ -22,7 +22,7 @@ type PolicyFields = (QuorumFields, QuorumFields, Vec<String>, Option<(QuorumFiel
 /// milliseconds.
 type RecoveryFields = (u64, PolicyFields, u64, u128);
 /// Each public key with its signature.
-type Signatures = Vec<(String, [u8; 64])>;
+type KeySignaturePairs = Vec<(String, [u8; 64])>;
 
 pub(crate) fn policy_fields(policy: &Policy) -> PolicyFields {
     let keys = |keys: &BTreeSet<PublicKey>| keys.iter().map(ToString::to_string).collect::<Vec<_>>();
@@ -72,18 +72,18 @@ pub(crate) fn parse_public_key(text: &str) -> BindingResult<String> {
 /// Decodes a signed policy change and verifies its signatures. Returns the change encoded as a signing request, and the
 /// signatures.
 #[pyfunction]
-pub(crate) fn decode_change(bytes: &[u8]) -> BindingResult<(Vec<u8>, Signatures)> {
+pub(crate) fn decode_change(bytes: &[u8]) -> BindingResult<(Vec<u8>, KeySignaturePairs)> {
     let signed = change_from_bytes(bytes)?;
     if let Some(claim) = signed.signatures_to_verify().find(|claim| !claim.is_valid()) {
         return Err(Failure::invalid(ChangeRefusal::FalseSignature(claim.key)));
     }
     let signatures =
         signed.signatures_to_verify().map(|claim| (claim.key.to_string(), *claim.signature.as_bytes())).collect();
-    Ok((canonical_bytes(&Content::PolicyChange(signed.change.into())), signatures))
+    Ok((canonical_bytes(&SigningRequestContent::PolicyChange(signed.change.into())), signatures))
 }
 
 #[pyfunction]
-pub(crate) fn add_signatures(change: &[u8], signatures: Signatures) -> BindingResult<Vec<u8>> {
+pub(crate) fn add_signatures(change: &[u8], signatures: KeySignaturePairs) -> BindingResult<Vec<u8>> {
     let mut signed = change_from_bytes(change)?;
     for (key, signature) in signatures {
         let key = public_key_from_text(&key)?;

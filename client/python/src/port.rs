@@ -15,7 +15,7 @@ use futures::{FutureExt, StreamExt};
 use pyo3::prelude::*;
 use seams::sync::Mutex;
 
-use crate::call::{Call, Completion};
+use crate::call::{Call, DeferredPythonResult};
 use crate::runtime::{self, ProcessBound};
 
 /// A finished call as a tuple for Python: the token that identifies the call, a success flag, and the result or
@@ -28,13 +28,13 @@ pub(crate) struct Port(ProcessBound<Arc<CompletionQueue>>);
 /// The queue of completed calls. It owns both ends of the wake-up socket, so that a write cannot raise SIGPIPE after
 /// the event loop has closed.
 struct CompletionQueue {
-    completed_calls: Mutex<Vec<(u64, Completion)>>,
+    completed_calls: Mutex<Vec<(u64, DeferredPythonResult)>>,
     wakeup_reader: UnixStream,
     wakeup_writer: UnixStream,
 }
 
 impl CompletionQueue {
-    fn push(&self, completions: Vec<(u64, Completion)>) {
+    fn push(&self, completions: Vec<(u64, DeferredPythonResult)>) {
         let mut completed_calls = self.completed_calls.lock();
         let was_empty = completed_calls.is_empty();
         completed_calls.extend(completions);
@@ -69,7 +69,7 @@ impl Port {
         let (queue, running) = (Arc::clone(self.0.get()?), FuturesUnordered::new());
         let chunk = calls.len().max(1);
         for (token, call) in calls {
-            running.push(call.get().take()?.map(move |completion| (token, completion)));
+            running.push(call.get().take_future()?.map(move |completion| (token, completion)));
         }
         runtime::current_runtime(py)?.spawn(async move {
             let mut chunks = running.ready_chunks(chunk);
@@ -86,7 +86,7 @@ impl Port {
         // result.
         drop((&queue.wakeup_reader).read(&mut [0; 64]));
         let completed = mem::take(&mut *queue.completed_calls.lock());
-        let convert = |(token, completion): (u64, Completion)| match completion(py) {
+        let convert = |(token, completion): (u64, DeferredPythonResult)| match completion(py) {
             Ok(value) => (token, true, value),
             Err(error) => (token, false, error.into_value(py).into_any()),
         };

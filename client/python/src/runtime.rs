@@ -32,7 +32,7 @@ struct ProcessRuntime {
     /// The number of forks in progress. Several Python threads can fork concurrently.
     active_fork_count: usize,
     /// One sender for each paused worker. Dropping a sender resumes its worker.
-    paused_workers: Vec<mpsc::Sender<()>>,
+    worker_resume_senders: Vec<mpsc::Sender<()>>,
 }
 
 pub(crate) fn current_runtime(_py: Python<'_>) -> PyResult<&'static Runtime> {
@@ -47,7 +47,7 @@ pub(crate) fn current_runtime(_py: Python<'_>) -> PyResult<&'static Runtime> {
         process_id,
         runtime,
         active_fork_count: 0,
-        paused_workers: Vec::new(),
+        worker_resume_senders: Vec::new(),
     }));
     Ok(runtime)
 }
@@ -58,9 +58,9 @@ pub(crate) fn before_fork() {
     let mut current = CURRENT_RUNTIME.lock();
     let Some(state) = current.as_mut().filter(|current| current.process_id == process::id()) else { return };
     state.active_fork_count += 1;
-    while state.paused_workers.len() < state.runtime.metrics().num_workers() {
+    while state.worker_resume_senders.len() < state.runtime.metrics().num_workers() {
         let ((arrive, arrived), (resume, resumed)) = (mpsc::channel::<()>(), mpsc::channel());
-        state.paused_workers.push(resume);
+        state.worker_resume_senders.push(resume);
         state.runtime.spawn(async move {
             drop(arrive);
             let _disconnected = resumed.recv_timeout(RESUME_TIMEOUT);
@@ -75,7 +75,7 @@ pub(crate) fn after_fork_in_parent() {
     let Some(state) = current.as_mut().filter(|current| current.process_id == process::id()) else { return };
     state.active_fork_count = state.active_fork_count.saturating_sub(1);
     if state.active_fork_count == 0 {
-        state.paused_workers.clear();
+        state.worker_resume_senders.clear();
     }
 }
 

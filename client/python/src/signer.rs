@@ -20,7 +20,7 @@ use crate::call::Call;
 use crate::failure::BindingResult;
 use crate::runtime::ProcessBound;
 
-pub(crate) use content::{Content, decode_request};
+pub(crate) use content::{SigningRequestContent, decode_request};
 
 /// The maximum number of outstanding requests per signer. This bounds the queue, and the Python threads that a hung
 /// signer can occupy.
@@ -36,19 +36,24 @@ type SigningResponse = Result<[u8; 64], Problem>;
 #[derive(Debug)]
 pub(crate) struct ExternalSigner<I> {
     id: u64,
-    identity: I,
+    party_or_public_key: I,
     queue: mpsc::UnboundedSender<SigningQueueEntry>,
-    permits: Arc<Semaphore>,
+    request_permits: Arc<Semaphore>,
 }
 
 impl<I> ExternalSigner<I> {
     pub(crate) fn new(id: u64, identity: I, queue: mpsc::UnboundedSender<SigningQueueEntry>) -> Self {
-        Self { id, identity, queue, permits: Arc::new(Semaphore::new(PENDING_REQUESTS_MAX)) }
+        Self {
+            id,
+            party_or_public_key: identity,
+            queue,
+            request_permits: Arc::new(Semaphore::new(PENDING_REQUESTS_MAX)),
+        }
     }
 
-    async fn request_signature(&self, content: Content) -> Result<Signature, Problem> {
+    async fn request_signature(&self, content: SigningRequestContent) -> Result<Signature, Problem> {
         let closed_error = || signer_error("the connection is closed");
-        let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_closed| closed_error())?;
+        let permit = Arc::clone(&self.request_permits).acquire_owned().await.map_err(|_closed| closed_error())?;
         let (sender, response) = oneshot::channel();
         let responder = ProcessBound::new(Mutex::new(Some((sender, permit))));
         let request = SigningRequest { content: canonical_bytes(&content), responder };
@@ -59,22 +64,26 @@ impl<I> ExternalSigner<I> {
 
 impl Signer for ExternalSigner<Party> {
     fn party(&self) -> Party {
-        self.identity
+        self.party_or_public_key
     }
 
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
         async move {
             let signature = self
-                .request_signature(Content::Transaction(self.identity, None, prepared.body().clone().into()))
+                .request_signature(SigningRequestContent::Transaction(
+                    self.party_or_public_key,
+                    None,
+                    prepared.body().clone().into(),
+                ))
                 .await?;
-            prepared.add_signature(self.identity, signature).map_err(|_invalid| invalid_signature())
+            prepared.add_signature(self.party_or_public_key, signature).map_err(|_invalid| invalid_signature())
         }
         .boxed()
     }
 
     fn sign_pass(&self, credential: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
         async move {
-            let signature = self.request_signature(Content::ReadCredential(None, credential)).await?;
+            let signature = self.request_signature(SigningRequestContent::ReadCredential(None, credential)).await?;
             Some(credential.with_signature(signature))
                 .filter(|credential| credential.claim().holds())
                 .ok_or_else(invalid_signature)
@@ -85,7 +94,7 @@ impl Signer for ExternalSigner<Party> {
 
 impl KeySigner for ExternalSigner<PublicKey> {
     fn public_key(&self) -> PublicKey {
-        self.identity
+        self.party_or_public_key
     }
 
     fn sign_message(&self, _: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>> {
@@ -97,7 +106,7 @@ impl KeySigner for ExternalSigner<PublicKey> {
         content: SigningContent<'a>,
         message: [u8; 48],
     ) -> BoxFuture<'a, Result<Signature, Problem>> {
-        Content::from_signing_content(content)
+        SigningRequestContent::from_signing_content(content)
             .map_or_else(|| self.sign_message(message), |content| self.request_signature(content).boxed())
     }
 }
@@ -118,16 +127,16 @@ fn invalid_signature() -> Problem {
 
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct SigningRequest {
-    /// The transaction, read credential or policy change to sign, as an encoded [`Content`].
+    /// The transaction, read credential or policy change to sign, as an encoded [`SigningRequestContent`].
     #[pyo3(get)]
     content: Vec<u8>,
-    responder: ProcessBound<Mutex<Option<Responder>>>,
+    responder: ProcessBound<Mutex<Option<ResponseSenderWithPermit>>>,
 }
 
-type Responder = (oneshot::Sender<SigningResponse>, OwnedSemaphorePermit);
+type ResponseSenderWithPermit = (oneshot::Sender<SigningResponse>, OwnedSemaphorePermit);
 
 impl SigningRequest {
-    fn send(&self, response: SigningResponse) -> BindingResult<()> {
+    fn send_response(&self, response: SigningResponse) -> BindingResult<()> {
         if let Some((sender, _permit)) = self.responder.get()?.lock().take() {
             drop(sender.send(response));
         }
@@ -143,15 +152,15 @@ impl SigningRequest {
     }
 
     fn respond(&self, signature: [u8; 64]) -> BindingResult<()> {
-        self.send(Ok(signature))
+        self.send_response(Ok(signature))
     }
 
     fn fail(&self, reason: String) -> BindingResult<()> {
-        self.send(Err(signer_error(reason)))
+        self.send_response(Err(signer_error(reason)))
     }
 
     fn refuse(&self, reason: &str) -> BindingResult<()> {
-        self.send(Err(client::settle::signer_refusal(reason)))
+        self.send_response(Err(client::settle::signer_refusal(reason)))
     }
 }
 

@@ -28,7 +28,7 @@ pub type AttestationStream = BoxStream<'static, Result<wire::NumberedAttestation
 
 /// Returns an `Unsupported` error. This is the default response, because test nodes and older versions do not support
 /// every call.
-fn unsupported<T: Send + 'static>() -> BoxFuture<'static, Result<T, Problem>> {
+fn unsupported_request_error<T: Send + 'static>() -> BoxFuture<'static, Result<T, Problem>> {
     ready(Err(Problem::new(ProblemKind::Unsupported, "this node does not support the request"))).boxed()
 }
 
@@ -99,7 +99,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::ListProposalsRequest,
     ) -> BoxFuture<'static, Result<wire::ListProposalsResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Streams updates as the node applies batches.
@@ -107,13 +107,13 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
 
     /// Streams the events of committed transactions, batch by batch.
     fn watch_events(&self, _request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<EventStream, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Streams an event for every change of holdings.
     #[doc(hidden)]
     fn watch_changes(&self, _request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<ChangeStream, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns the node's health, and the status of validators and backups as seen by this node.
@@ -122,13 +122,13 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::GetClusterRequest,
     ) -> BoxFuture<'static, Result<wire::NodeOverview, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns an owner's balances, summed from its unspent outputs.
     #[doc(hidden)]
     fn get_balances(&self, _request: wire::GetBalancesRequest) -> BoxFuture<'static, Result<wire::Balances, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Finds a log position in the retained history.
@@ -137,7 +137,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::FindPositionRequest,
     ) -> BoxFuture<'static, Result<wire::LogPosition, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns the statuses of several settlement references in one call.
@@ -146,7 +146,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::GetReferencesRequest,
     ) -> BoxFuture<'static, Result<wire::ReferenceStatuses, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Finds the event of the payment or trade that used a party's settlement reference.
@@ -154,7 +154,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::FindReferenceRequest,
     ) -> BoxFuture<'static, Result<wire::FindReferenceResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns the status of a settlement reference, and the batch up to which the ledger has pruned references.
@@ -162,7 +162,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::FindReferenceRequest,
     ) -> BoxFuture<'static, Result<wire::ReferenceStatus, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns an asset's description (its name and decimals).
@@ -170,7 +170,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::GetAssetRequest,
     ) -> BoxFuture<'static, Result<wire::GetAssetResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns an asset's description (its name and decimals), and whether the asset was used before the issuer
@@ -179,7 +179,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::GetAssetRequest,
     ) -> BoxFuture<'static, Result<wire::AssetStatus, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns an asset's description (its name and decimals), signed by the nodes.
@@ -187,7 +187,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::GetAssetRequest,
     ) -> BoxFuture<'static, Result<wire::GetSignedDescriptionResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns the current signing policies of the requested parties.
@@ -195,7 +195,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::GetPoliciesRequest,
     ) -> BoxFuture<'static, Result<wire::GetPoliciesResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Lists one page of a party's committed signing policy changes.
@@ -203,7 +203,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::ListPolicyChangesRequest,
     ) -> BoxFuture<'static, Result<wire::ListPolicyChangesResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns a node-signed statement of the signing policy that a party had at a given log position.
@@ -211,7 +211,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::GetPolicyStatementRequest,
     ) -> BoxFuture<'static, Result<wire::GetPolicyStatementResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Streams the full record of each batch, as the nodes store it.
@@ -219,7 +219,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::WatchEvidenceRequest,
     ) -> BoxFuture<'static, Result<EvidenceStream, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Submits an attestation for inclusion in the log.
@@ -227,7 +227,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::SubmitAttestationRequest,
     ) -> BoxFuture<'static, Result<wire::SubmitAttestationResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns the attestations that cover a batch.
@@ -235,7 +235,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::GetAttestationRequest,
     ) -> BoxFuture<'static, Result<wire::GetAttestationResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Lists attestations in log order.
@@ -243,7 +243,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::ListAttestationsRequest,
     ) -> BoxFuture<'static, Result<wire::ListAttestationsResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Streams attestations as they are added to the log.
@@ -251,7 +251,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::WatchAttestationsRequest,
     ) -> BoxFuture<'static, Result<AttestationStream, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns the provers' progress in proving the ledger's batches.
@@ -259,7 +259,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::GetProofStatusRequest,
     ) -> BoxFuture<'static, Result<wire::ProofStatus, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns the ranges of batches that have been proved and archived.
@@ -268,7 +268,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::GetProofStatusRequest,
     ) -> BoxFuture<'static, Result<wire::Coverage, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns the root hashes of complete subtrees of the Merkle log.
@@ -277,13 +277,13 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::GetSubtreesRequest,
     ) -> BoxFuture<'static, Result<wire::GetSubtreesResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Reports a prover's health.
     #[doc(hidden)]
     fn report_prover(&self, _request: wire::ProverReport) -> BoxFuture<'static, Result<wire::AdminResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns the settings that governors control, and the configuration changes that they have signed.
@@ -291,7 +291,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::GetGovernanceRequest,
     ) -> BoxFuture<'static, Result<wire::GetGovernanceResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Submits a change that governors have signed.
@@ -299,7 +299,7 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         &self,
         _request: wire::SubmitChangeRequest,
     ) -> BoxFuture<'static, Result<wire::AdminResponse, Problem>> {
-        unsupported()
+        unsupported_request_error()
     }
 
     /// Returns the cluster's metadata, including its identity, limits and members.

@@ -25,11 +25,11 @@ pub trait LogArchive: Debug + Send + Sync {
     fn contents(&self) -> ArchiveReadFuture<'_, ArchiveContents>;
     /// Reads a few megabytes of consecutive batches, starting at `first`. The result is empty if that batch is not
     /// archived.
-    fn batches(&self, first: u64) -> ArchiveReadFuture<'_, Vec<BatchRecord>>;
+    fn read_batches_from(&self, first: u64) -> ArchiveReadFuture<'_, Vec<BatchRecord>>;
     /// Returns the attestations that cover any batch from `first` to `last`.
-    fn attestations(&self, first: u64, last: u64) -> ArchiveReadFuture<'_, Vec<Numbered>>;
+    fn read_attestations(&self, first: u64, last: u64) -> ArchiveReadFuture<'_, Vec<Numbered>>;
     /// Returns the root hash of each requested Merkle subtree that the archive can compute.
-    fn subtrees(&self, requested: BTreeSet<Subtree>) -> ArchiveReadFuture<'_, SubtreeHashes>;
+    fn read_subtree_hashes(&self, requested: BTreeSet<Subtree>) -> ArchiveReadFuture<'_, SubtreeHashes>;
 }
 
 /// A summary of an archive.
@@ -38,7 +38,7 @@ pub struct ArchiveContents {
     /// The numbers of the batches that the archive stores.
     pub batches: BatchSet,
     /// The number of the last stored attestation.
-    pub last_attestation: u64,
+    pub last_attestation_number: u64,
     /// The incarnation of the cluster that writes the archive; empty if it is unknown.
     pub incarnation: Vec<u8>,
     /// The occasions on which the ledger was restored from a backup during the archived history, oldest first.
@@ -49,17 +49,17 @@ pub struct ArchiveContents {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ArchivedRestore {
     /// The last batch that survived the restore.
-    pub restored_batch: u64,
+    pub last_surviving_batch: u64,
     /// The last batch that was archived before the restore. The cluster may have committed later batches without
     /// archiving them.
-    pub previous_last_batch: u64,
+    pub last_batch_before_restore: u64,
 }
 
 impl ArchivedRestore {
     /// The archived batches that the restore discarded.
     #[must_use]
     pub fn discarded_batches(&self) -> BatchSet {
-        (self.restored_batch.saturating_add(1)..=self.previous_last_batch).into()
+        (self.last_surviving_batch.saturating_add(1)..=self.last_batch_before_restore).into()
     }
 }
 
@@ -72,9 +72,12 @@ impl ArchiveContents {
             return self;
         }
         let restored_batch = cluster.incarnation_first_batch.saturating_sub(1);
-        self.restores.retain(|restore| restore.restored_batch <= restored_batch);
-        self.restores.push(ArchivedRestore { restored_batch, previous_last_batch: self.batches.last().unwrap_or(0) });
-        Self { batches: self.batches.intersection(&(1..=restored_batch).into()), last_attestation: 0, ..self }
+        self.restores.retain(|restore| restore.last_surviving_batch <= restored_batch);
+        self.restores.push(ArchivedRestore {
+            last_surviving_batch: restored_batch,
+            last_batch_before_restore: self.batches.last().unwrap_or(0),
+        });
+        Self { batches: self.batches.intersection(&(1..=restored_batch).into()), last_attestation_number: 0, ..self }
     }
 }
 
@@ -99,7 +102,7 @@ pub async fn assemble_proof(
         None => SubtreeHashes::new(),
     };
     missing.retain(|subtree| !hashes.contains_key(subtree));
-    hashes.extend(archive.subtrees(missing).await?);
+    hashes.extend(archive.read_subtree_hashes(missing).await?);
     plan.assemble(&hashes).ok_or_else(unavailable_error)
 }
 

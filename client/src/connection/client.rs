@@ -58,13 +58,13 @@ pub use proofs::Numbered;
 use read_credentials::ReadCredentials;
 pub use reads::{ConsistencyProof, Watch};
 pub(crate) use repeats::IdempotencyKeys;
-pub(crate) use submit::{definite_decisions, single_outcome, timeout_millis};
+pub(crate) use submit::{require_final_decisions, single_outcome, timeout_millis};
 
 /// The default deadline of a call.
-const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
+const DEFAULT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default validity period of a transaction. It exceeds the default call deadline, but is short enough that a
 /// caller can wait for the transaction to expire in order to resolve an unknown outcome.
-const DEFAULT_VALIDITY: Duration = Duration::from_secs(120);
+const DEFAULT_TRANSACTION_VALIDITY: Duration = Duration::from_secs(120);
 /// The minimum timeout for one attempt of a call, unless the call's deadline is earlier.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The smallest failover timeout for an unresponsive node that [`ClientBuilder::patience`] accepts. Smaller values are
@@ -75,9 +75,9 @@ const SILENCE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 /// A connection to a ledger through one or more of its nodes. Clones share their connections and state.
 #[derive(Debug, Clone)]
 pub struct Client {
-    shared: Arc<ClientInner>,
+    inner: Arc<ClientInner>,
     /// The parties whose read credentials this client sends, or `None` to send all credentials.
-    credential_parties: Option<Arc<[Party]>>,
+    read_credential_parties: Option<Arc<[Party]>>,
     /// The log archive, used to build consistency proofs for history that the nodes have pruned.
     archive: Option<Arc<dyn crate::connection::archive::LogArchive>>,
 }
@@ -90,19 +90,19 @@ const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
 struct ClientInner {
     endpoint_table: Arc<EndpointTable>,
     /// The indices in the endpoint table that this client uses: either all endpoints or a single one.
-    endpoints: Range<usize>,
+    endpoint_indices: Range<usize>,
     /// The number of primary endpoints. The remaining endpoints are fallbacks.
-    primary_count: usize,
+    primary_endpoint_count: usize,
     /// A counter that selects the current endpoint. Its value modulo the number of endpoints is the endpoint's index.
-    current_endpoint: AtomicUsize,
+    endpoint_cursor: AtomicUsize,
     prefers_leader: bool,
     endpoint_search: Mutex<BackgroundSearch>,
     retry_policy: RetryPolicy,
     retry_budget: RetryBudget,
-    deadline: Duration,
-    validity: Duration,
+    call_timeout: Duration,
+    transaction_validity: Duration,
     signer_timeout: Option<Duration>,
-    cluster: Arc<ClusterCache>,
+    cluster_cache: Arc<ClusterCache>,
     credentials: Arc<ReadCredentials>,
     policies: Arc<PolicyCache>,
     /// The ledger heads that the client has observed, or `None` unless [`ClientBuilder::sign_observed_head`] is
@@ -113,7 +113,7 @@ struct ClientInner {
     has_received_response: AtomicBool,
     clock: Arc<dyn Clock>,
     /// The latest log time seen in an outcome, in milliseconds.
-    log_time: AtomicU64,
+    latest_log_time_ms: AtomicU64,
     /// How far the ledger's clock is known to be ahead of the local clock, in milliseconds.
     clock_skew_ms: AtomicU64,
     cross_checks_clock_skew: bool,
@@ -124,12 +124,12 @@ struct ClientInner {
 #[derive(Debug)]
 pub struct ClientBuilder {
     addresses: Vec<String>,
-    fallbacks: Vec<String>,
+    fallback_addresses: Vec<String>,
     nodes: Vec<Arc<dyn LedgerApi>>,
     tls: Option<Identity>,
     retry_policy: RetryPolicy,
-    deadline: Duration,
-    validity: Duration,
+    call_timeout: Duration,
+    transaction_validity: Duration,
     signer_timeout: Option<Duration>,
     first_contact_timeout: Duration,
     ping_interval: Duration,
@@ -170,7 +170,7 @@ impl ClientBuilder {
     /// so the member list that a node reports can be passed without validation.
     #[must_use]
     pub fn fallback_endpoints<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
-        self.fallbacks.extend(addresses.into_iter().map(Into::into));
+        self.fallback_addresses.extend(addresses.into_iter().map(Into::into));
         self
     }
 
@@ -192,7 +192,7 @@ impl ClientBuilder {
     /// How long a call may take, including all its attempts. Values above a year count as a year. Default: 30 s.
     #[must_use]
     pub const fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
+        self.call_timeout = deadline;
         self
     }
 
@@ -208,15 +208,16 @@ impl ClientBuilder {
     /// How long transactions built by this client stay valid.
     #[must_use]
     pub const fn validity(mut self, validity: Duration) -> Self {
-        self.validity = validity;
+        self.transaction_validity = validity;
         self
     }
 
     /// Sets how long a [`crate::Signer`] or co-signer may take for one signature. After this timeout, the operation
     /// fails with error 317, and its transaction is not sent.
     ///
-    /// By default, a signer has until the transaction [expires](Self::validity), and at least the [deadline](Self::deadline). For a
-    /// read credential, the default is [`RetryPolicy::attempt_max`], after which the signer is asked again.
+    /// By default, a signer has until the transaction [expires](Self::transaction_validity), and at least the
+    /// [deadline](Self::call_timeout). For a read credential, the default is [`RetryPolicy::attempt_max`], after which
+    /// the signer is asked again.
     #[must_use]
     pub fn signer_timeout(mut self, timeout: Duration) -> Self {
         self.signer_timeout = Some(clamp_wait(timeout));
@@ -305,7 +306,7 @@ impl ClientBuilder {
     /// If there is no endpoint, an address is invalid, or one starts with `https://` without [`Self::tls`].
     pub fn connect(mut self) -> Result<Client, ConfigurationFault> {
         for wait in [
-            &mut self.deadline,
+            &mut self.call_timeout,
             &mut self.ping_interval,
             &mut self.retry_policy.attempt_max,
             &mut self.retry_policy.pause_max,
@@ -327,36 +328,36 @@ impl ClientBuilder {
         // Start at a random endpoint, so that clients with the same endpoint list spread their load across the nodes.
         let start = usize::try_from(next_u64(&*self.entropy) >> 32).unwrap_or_default() % endpoints.len();
         let primary_count = endpoints.len();
-        for address in self.fallbacks {
+        for address in self.fallback_addresses {
             if let Ok(node) = GrpcNode::new(&address, self.tls.as_ref(), self.ping_interval, self.silence_timeout) {
                 endpoints.push(Arc::new(node));
             }
         }
         let shared = ClientInner {
-            endpoints: 0..endpoints.len(),
-            primary_count,
+            endpoint_indices: 0..endpoints.len(),
+            primary_endpoint_count: primary_count,
             endpoint_table: Arc::new(EndpointTable::new(endpoints, self.expected_ledger, self.silence_timeout)),
-            current_endpoint: AtomicUsize::new(start),
+            endpoint_cursor: AtomicUsize::new(start),
             retry_budget: RetryBudget::new(&self.retry_policy),
             prefers_leader: self.prefers_leader,
             endpoint_search: Mutex::default(),
             retry_policy: self.retry_policy,
-            deadline: self.deadline,
-            validity: self.validity,
+            call_timeout: self.call_timeout,
+            transaction_validity: self.transaction_validity,
             signer_timeout: self.signer_timeout,
             first_contact_timeout: self.first_contact_timeout,
             has_received_response: AtomicBool::new(false),
-            cluster: Arc::default(),
+            cluster_cache: Arc::default(),
             credentials: Arc::default(),
             policies: Arc::default(),
             observed_heads: self.signs_observed_head.then(Arc::default),
             clock: self.clock,
-            log_time: AtomicU64::new(0),
+            latest_log_time_ms: AtomicU64::new(0),
             clock_skew_ms: AtomicU64::new(0),
             cross_checks_clock_skew: self.cross_checks_clock_skew,
             entropy: self.entropy,
         };
-        Ok(Client { shared: Arc::new(shared), credential_parties: None, archive: None })
+        Ok(Client { inner: Arc::new(shared), read_credential_parties: None, archive: None })
     }
 }
 
@@ -366,12 +367,12 @@ impl Client {
     pub fn builder() -> ClientBuilder {
         ClientBuilder {
             addresses: Vec::new(),
-            fallbacks: Vec::new(),
+            fallback_addresses: Vec::new(),
             nodes: Vec::new(),
             tls: None,
             retry_policy: RetryPolicy::default(),
-            deadline: DEFAULT_DEADLINE,
-            validity: DEFAULT_VALIDITY,
+            call_timeout: DEFAULT_CALL_TIMEOUT,
+            transaction_validity: DEFAULT_TRANSACTION_VALIDITY,
             signer_timeout: None,
             first_contact_timeout: Duration::MAX,
             ping_interval: KEEP_ALIVE_INTERVAL,
@@ -389,46 +390,46 @@ impl Client {
     /// same ledger as this client, and its calls and streams fail as soon as its node is found unresponsive.
     #[must_use]
     pub fn each(&self, deadline: Duration) -> Vec<Self> {
-        let single_endpoint = |endpoint: usize| self.derive_inner(endpoint..endpoint + 1, deadline);
-        let client = |endpoint| Self { shared: Arc::new(single_endpoint(endpoint)), ..self.clone() };
-        self.shared.endpoints.clone().map(client).collect()
+        let single_endpoint = |endpoint: usize| self.new_inner_for_endpoints(endpoint..endpoint + 1, deadline);
+        let client = |endpoint| Self { inner: Arc::new(single_endpoint(endpoint)), ..self.clone() };
+        self.inner.endpoint_indices.clone().map(client).collect()
     }
 
     /// Returns a client that shares this client's connections and signing policy cache, but has no signers. A signer
     /// can own it without creating a reference cycle.
     pub(crate) fn without_signers(&self) -> Self {
         let shared = ClientInner {
-            primary_count: self.shared.primary_count,
-            current_endpoint: AtomicUsize::new(self.current_endpoint_position()),
-            has_received_response: AtomicBool::new(self.shared.has_received_response.load(Ordering::Relaxed)),
+            primary_endpoint_count: self.inner.primary_endpoint_count,
+            endpoint_cursor: AtomicUsize::new(self.endpoint_cursor()),
+            has_received_response: AtomicBool::new(self.inner.has_received_response.load(Ordering::Relaxed)),
             credentials: Arc::default(),
-            ..self.derive_inner(self.shared.endpoints.clone(), self.shared.deadline)
+            ..self.new_inner_for_endpoints(self.inner.endpoint_indices.clone(), self.inner.call_timeout)
         };
-        Self { shared: Arc::new(shared), credential_parties: None, archive: None }
+        Self { inner: Arc::new(shared), read_credential_parties: None, archive: None }
     }
 
-    fn derive_inner(&self, endpoints: Range<usize>, deadline: Duration) -> ClientInner {
-        let parent = &*self.shared;
+    fn new_inner_for_endpoints(&self, endpoints: Range<usize>, deadline: Duration) -> ClientInner {
+        let parent = &*self.inner;
         ClientInner {
             endpoint_table: Arc::clone(&parent.endpoint_table),
-            endpoints,
-            primary_count: 1,
-            current_endpoint: AtomicUsize::new(0),
+            endpoint_indices: endpoints,
+            primary_endpoint_count: 1,
+            endpoint_cursor: AtomicUsize::new(0),
             prefers_leader: false,
             endpoint_search: Mutex::default(),
             retry_policy: parent.retry_policy,
             retry_budget: RetryBudget::new(&parent.retry_policy),
-            deadline: clamp_wait(deadline),
-            validity: parent.validity,
+            call_timeout: clamp_wait(deadline),
+            transaction_validity: parent.transaction_validity,
             signer_timeout: parent.signer_timeout,
-            cluster: Arc::default(),
+            cluster_cache: Arc::default(),
             credentials: Arc::clone(&parent.credentials),
             policies: Arc::clone(&parent.policies),
             observed_heads: parent.observed_heads.clone(),
             first_contact_timeout: parent.first_contact_timeout,
             has_received_response: AtomicBool::new(false),
             clock: Arc::clone(&parent.clock),
-            log_time: AtomicU64::new(0),
+            latest_log_time_ms: AtomicU64::new(0),
             clock_skew_ms: AtomicU64::new(0),
             cross_checks_clock_skew: false,
             entropy: Arc::clone(&parent.entropy),
@@ -445,14 +446,14 @@ impl Client {
 
     fn context_for_cluster(&self, cluster: &Cluster) -> Context {
         let now = self.now();
-        let validity = saturating::millis(self.shared.validity);
+        let validity = saturating::millis(self.inner.transaction_validity);
         // Limit the validity period to half of the ledger's maximum, to leave a margin for clock skew.
         let validity = validity.min(cluster.limits.validity_ms_max / 2);
         Context {
             identity: cluster.identity,
             limits: cluster.limits,
             valid_until: now.plus_millis(validity),
-            nonce: next_u64(&*self.shared.entropy),
+            nonce: next_u64(&*self.inner.entropy),
         }
     }
 
@@ -489,26 +490,26 @@ impl Client {
     }
 
     pub(crate) fn retry_policy(&self) -> &RetryPolicy {
-        &self.shared.retry_policy
+        &self.inner.retry_policy
     }
 
     /// A fresh random number, for nonces.
     #[must_use]
     pub fn nonce(&self) -> u64 {
-        next_u64(&*self.shared.entropy)
+        next_u64(&*self.inner.entropy)
     }
 
     /// Returns the time from which to compute expiries: the local clock, corrected if the ledger's clock is known to be
     /// ahead. The ledger itself uses log time to decide expiry.
     #[must_use]
     pub fn now(&self) -> ledger::LogTime {
-        let clock_skew_ms = self.shared.clock_skew_ms.load(Ordering::Relaxed);
-        ledger::LogTime::from_unix_millis(self.shared.clock.unix_millis().saturating_add(clock_skew_ms))
+        let clock_skew_ms = self.inner.clock_skew_ms.load(Ordering::Relaxed);
+        ledger::LogTime::from_unix_millis(self.inner.clock.unix_millis().saturating_add(clock_skew_ms))
     }
 
     /// Returns how far the local clock is behind `log_time_ms`, in milliseconds, up to `CLOCK_SKEW_MS_MAX`.
-    fn clock_skew(&self, log_time_ms: u64) -> u64 {
-        log_time_ms.saturating_sub(self.shared.clock.unix_millis()).min(CLOCK_SKEW_MS_MAX)
+    fn clock_skew_ms(&self, log_time_ms: u64) -> u64 {
+        log_time_ms.saturating_sub(self.inner.clock.unix_millis()).min(CLOCK_SKEW_MS_MAX)
     }
 
     /// Returns a time that has certainly passed: the earlier of the local clock and the latest log time seen in an
@@ -516,7 +517,7 @@ impl Client {
     /// ledger would accept.
     pub(crate) fn time_lower_bound(&self) -> ledger::LogTime {
         ledger::LogTime::from_unix_millis(
-            self.shared.log_time.load(Ordering::Relaxed).min(self.shared.clock.unix_millis()),
+            self.inner.latest_log_time_ms.load(Ordering::Relaxed).min(self.inner.clock.unix_millis()),
         )
     }
 
@@ -529,92 +530,92 @@ impl Client {
             // Reset the recorded clock skew. An expiry too far in the future suggests that the local clock has since
             // been corrected.
             Outcome::Rejected { rejection: Rejection::ValidityTooLong { .. }, .. } => {
-                return self.shared.clock_skew_ms.store(0, Ordering::Relaxed);
+                return self.inner.clock_skew_ms.store(0, Ordering::Relaxed);
             }
             Outcome::Rejected { .. } | Outcome::Refused { .. } | Outcome::Unknown { .. } => return,
         };
-        self.shared.log_time.fetch_max(log_time.unix_millis(), Ordering::Relaxed);
-        self.shared.clock_skew_ms.fetch_max(self.clock_skew(log_time.unix_millis()), Ordering::Relaxed);
+        self.inner.latest_log_time_ms.fetch_max(log_time.unix_millis(), Ordering::Relaxed);
+        self.inner.clock_skew_ms.fetch_max(self.clock_skew_ms(log_time.unix_millis()), Ordering::Relaxed);
     }
 
     /// The deadline of a call that starts now.
-    pub(crate) fn deadline(&self) -> Instant {
-        Instant::now() + self.shared.deadline
+    pub(crate) fn new_call_deadline(&self) -> Instant {
+        Instant::now() + self.inner.call_timeout
     }
 
     /// Returns the client's position in its round-robin endpoint rotation, which identifies the endpoint in use. Pass
     /// the position to [`Self::fail_over_from`] if that endpoint fails.
-    pub(crate) fn current_endpoint_position(&self) -> usize {
-        self.shared.current_endpoint.load(Ordering::Relaxed)
+    pub(crate) fn endpoint_cursor(&self) -> usize {
+        self.inner.endpoint_cursor.load(Ordering::Relaxed)
     }
 
     /// Converts a position in the round-robin endpoint rotation to an index in the endpoint table.
-    fn table_index(&self, position: usize) -> usize {
-        self.shared.endpoints.start + position % self.shared.endpoints.len()
+    fn endpoint_table_index(&self, endpoint_cursor: usize) -> usize {
+        self.inner.endpoint_indices.start + endpoint_cursor % self.inner.endpoint_indices.len()
     }
 
     /// Returns the zero-based index of the endpoint that receives new calls. The index changes on failover, and when
     /// the client finds a faster endpoint.
     #[must_use]
     pub fn endpoint_in_use(&self) -> usize {
-        self.current_endpoint_position() % self.shared.endpoints.len()
+        self.endpoint_cursor() % self.inner.endpoint_indices.len()
     }
 
     /// The name of the endpoint in use, for messages.
     pub(crate) fn endpoint_name(&self) -> String {
-        self.shared.endpoint_table.name(self.table_index(self.current_endpoint_position()))
+        self.inner.endpoint_table.endpoint_name(self.endpoint_table_index(self.endpoint_cursor()))
     }
 
     /// The number of endpoints.
     pub(crate) fn endpoint_count(&self) -> u32 {
-        saturating::to_u32(self.shared.endpoints.len())
+        saturating::to_u32(self.inner.endpoint_indices.len())
     }
 
     /// Switches to the next endpoint, unless another call has done so already.
-    pub(crate) fn fail_over_from(&self, position: usize) {
-        self.switch_endpoint(position, position.wrapping_add(1));
+    pub(crate) fn fail_over_from(&self, endpoint_cursor: usize) {
+        self.switch_endpoint(endpoint_cursor, endpoint_cursor.wrapping_add(1));
     }
 
-    fn switch_endpoint(&self, position: usize, next: usize) {
-        let count = self.shared.endpoints.len();
-        let if_unchanged = |current: usize| (current % count == position % count).then_some(next);
+    fn switch_endpoint(&self, endpoint_cursor: usize, next: usize) {
+        let count = self.inner.endpoint_indices.len();
+        let if_unchanged = |current: usize| (current % count == endpoint_cursor % count).then_some(next);
         // Ignore a failed update, which means that a concurrent call has already switched endpoints.
-        let _moved = self.shared.current_endpoint.fetch_update(Ordering::Relaxed, Ordering::Relaxed, if_unchanged);
+        let _moved = self.inner.endpoint_cursor.fetch_update(Ordering::Relaxed, Ordering::Relaxed, if_unchanged);
     }
 
     /// Returns the delay before retrying after attempt number `attempt` (from 1) failed with `problem`. Consumes one
     /// retry from the budget.
     pub(crate) fn budgeted_backoff(&self, attempt: u32, problem: &Problem) -> Duration {
-        self.backoff(attempt, problem).max(self.shared.retry_budget.take_token())
+        self.backoff(attempt, problem).max(self.inner.retry_budget.take_token())
     }
 
     /// Returns the delay before a retry without consuming the retry budget, for callers that limit their own retries.
     pub(crate) fn backoff(&self, attempt: u32, problem: &Problem) -> Duration {
         let rounds = attempt.saturating_sub(1).checked_div(self.endpoint_count()).unwrap_or_default();
-        let pause = self.shared.retry_policy.backoff(rounds, &*self.shared.entropy);
+        let pause = self.inner.retry_policy.backoff(rounds, &*self.inner.entropy);
         pause.max(clamp_wait(problem.retry_after.unwrap_or_default()))
     }
 
     /// Returns a backoff delay with jitter. The delay grows with `rounds`, the number of retries so far.
     pub(crate) fn jittered_backoff(&self, rounds: u32) -> Duration {
-        self.shared.retry_policy.backoff(rounds, &*self.shared.entropy)
+        self.inner.retry_policy.backoff(rounds, &*self.inner.entropy)
     }
 
     /// The source of randomness.
     pub(crate) fn entropy(&self) -> &dyn Entropy {
-        &*self.shared.entropy
+        &*self.inner.entropy
     }
 
     /// How long an attempt that starts now may take: at most half of the remaining time, so that another node can be tried.
     pub(crate) fn attempt_time_limit(&self, deadline: Instant) -> Duration {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        (remaining / 2).max(ATTEMPT_TIMEOUT_MIN).min(remaining).min(self.shared.retry_policy.attempt_max)
+        (remaining / 2).max(ATTEMPT_TIMEOUT_MIN).min(remaining).min(self.inner.retry_policy.attempt_max)
     }
 
     /// How long a node may stay silent while a response is outstanding. The limit leaves time to try other nodes before
     /// the deadline.
-    pub(crate) fn response_wait_max(&self) -> Duration {
-        (self.shared.deadline / 4).max(ATTEMPT_TIMEOUT_MIN).min(self.shared.retry_policy.attempt_max)
+    pub(crate) fn node_response_timeout(&self) -> Duration {
+        (self.inner.call_timeout / 4).max(ATTEMPT_TIMEOUT_MIN).min(self.inner.retry_policy.attempt_max)
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) use survey::find_ledger_mismatch;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The idle time after which an endpoint is probed again, because another node may have taken over its address. Applies
 /// only to nodes that do not check the ledger's incarnation on every call.
-const REPROBE_IDLE_TIME: Duration = Duration::from_secs(1);
+const IDLE_TIME_BEFORE_REPROBE: Duration = Duration::from_secs(1);
 /// How often an endpoint in use is probed again, so that the client notices when the ledger is first assigned an
 /// incarnation. Applies only to nodes that do not check the incarnation on every call.
 const REPROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -55,7 +55,7 @@ pub(crate) struct EndpointTable {
 #[derive(Debug)]
 struct EndpointTableState {
     /// The ledger that the client uses, or `None` until the initial probes of the endpoints have identified it.
-    ledger: Option<Addressee>,
+    ledger_in_use: Option<Addressee>,
     endpoints: Vec<EndpointState>,
     /// The number of failovers from unresponsive nodes since any node last responded to a call.
     failover_count: u32,
@@ -109,7 +109,7 @@ impl EndpointTable {
             nodes,
             expected_ledger,
             silence_timeout,
-            state: Mutex::new(EndpointTableState { ledger: None, endpoints, failover_count: 0 }),
+            state: Mutex::new(EndpointTableState { ledger_in_use: None, endpoints, failover_count: 0 }),
         }
     }
 
@@ -124,7 +124,7 @@ impl EndpointTable {
         let EndpointState { verified_node: admitted, last_response_at, .. } = &state.endpoints[endpoint];
         let is_recent = |admitted: &VerifiedNode| {
             admitted.verified_at.elapsed() < REPROBE_INTERVAL
-                && last_response_at.is_some_and(|at| at.elapsed() < REPROBE_IDLE_TIME)
+                && last_response_at.is_some_and(|at| at.elapsed() < IDLE_TIME_BEFORE_REPROBE)
         };
         admitted.as_ref().filter(|it| it.checks_incarnation || is_recent(it)).map(|it| Arc::clone(&it.node))
     }
@@ -132,7 +132,7 @@ impl EndpointTable {
     /// Verifies that the endpoint serves the client's ledger, and returns its node. The first call also selects that
     /// ledger. A failed call is safe to retry, because it sends only read-only probes.
     pub(crate) async fn verify_endpoint(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
-        let has_ledger = self.state.lock().ledger.is_some();
+        let has_ledger = self.state.lock().ledger_in_use.is_some();
         let found = match has_ledger {
             true => self.verify_unless_unresponsive(endpoint).await?,
             false => self.verify_all_endpoints().await?.swap_remove(endpoint).map(|(_, node)| node),
@@ -158,13 +158,13 @@ impl EndpointTable {
     }
 
     /// Returns the ledger that the client uses, or `None` if no endpoint has been verified yet.
-    pub(crate) fn ledger(&self) -> Option<Addressee> {
-        self.state.lock().ledger
+    pub(crate) fn ledger_in_use(&self) -> Option<Addressee> {
+        self.state.lock().ledger_in_use
     }
 
     /// Returns the ledger in use, or the configured ledger if none is in use yet.
     fn required_ledger(&self) -> Option<Addressee> {
-        self.state.lock().ledger.or(self.expected_ledger.map(|ledger| Addressee::new(ledger, None)))
+        self.state.lock().ledger_in_use.or(self.expected_ledger.map(|ledger| Addressee::new(ledger, None)))
     }
 
     /// Records that a node has responded to a call or sent a stream message.
@@ -199,8 +199,9 @@ impl EndpointTable {
         if let Some(probe) = running.as_ref().and_then(WeakShared::upgrade).filter(|it| it.peek().is_none()) {
             return probe;
         }
-        let probe =
-            send_probe(Arc::clone(&self.nodes[endpoint]), self.name(endpoint), round_trip.clone()).boxed().shared();
+        let probe = send_probe(Arc::clone(&self.nodes[endpoint]), self.endpoint_name(endpoint), round_trip.clone())
+            .boxed()
+            .shared();
         *running = probe.downgrade();
         probe
     }
@@ -212,14 +213,14 @@ impl EndpointTable {
         endpoint: usize,
         info: &wire::ClusterInfo,
     ) -> Result<(Addressee, Arc<dyn LedgerApi>), Problem> {
-        let name = self.name(endpoint);
+        let name = self.endpoint_name(endpoint);
         let with_endpoint_name =
             |problem: Problem| Problem { message: format!("{name}: {}", problem.message), ..problem };
         let served_ledger =
             Addressee::served_by(info).map_err(|problem| with_endpoint_name(to_not_sent_error(problem)))?;
         let mut state = self.state.lock();
         let required_ledger =
-            state.ledger.unwrap_or(Addressee::new(self.expected_ledger.unwrap_or(served_ledger.ledger()), None));
+            state.ledger_in_use.unwrap_or(Addressee::new(self.expected_ledger.unwrap_or(served_ledger.ledger()), None));
         let endpoint_state = &mut state.endpoints[endpoint];
         endpoint_state.mark_responsive();
         if let Err(problem) = served_ledger.admit(&info.cluster_name, &required_ledger).map_err(with_endpoint_name) {
@@ -231,9 +232,9 @@ impl EndpointTable {
             }
             return Err(problem);
         }
-        if state.ledger != Some(served_ledger) {
+        if state.ledger_in_use != Some(served_ledger) {
             // Record the ledger's newly assigned incarnation id. The other endpoints must be verified again against it.
-            state.ledger = Some(served_ledger);
+            state.ledger_in_use = Some(served_ledger);
             state.endpoints.iter_mut().for_each(|endpoint_state| endpoint_state.verified_node = None);
         }
         let ledger_bound_node = self.nodes[endpoint].addressed(served_ledger);
@@ -247,13 +248,13 @@ impl EndpointTable {
     }
 
     /// Returns the name by which log and error messages refer to an endpoint.
-    pub(crate) fn name(&self, endpoint: usize) -> String {
+    pub(crate) fn endpoint_name(&self, endpoint: usize) -> String {
         self.nodes[endpoint].address().map_or_else(|| format!("endpoint {endpoint}"), str::to_owned)
     }
 
     /// Returns the error for an endpoint that did not respond to a probe and was therefore sent no call.
     pub(crate) fn no_response_error(&self, endpoint: usize) -> Problem {
-        no_response_error(&self.name(endpoint))
+        no_response_error(&self.endpoint_name(endpoint))
     }
 }
 

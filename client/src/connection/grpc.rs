@@ -20,7 +20,7 @@ use tonic::codegen::http::uri::Authority;
 use tonic::transport::Channel;
 use tonic::{ConnectError, Request, Response, Status};
 
-use self::connection::{MonitoredConnection, OpenCall};
+use self::connection::{InFlightCall, MonitoredConnection};
 use crate::connection::api::{
     AttestationStream, BatchStream, ChangeStream, EventStream, EvidenceStream, LedgerApi, UpdateStream,
 };
@@ -85,13 +85,13 @@ impl GrpcNode {
     }
 }
 
-fn proofs_client(call: &OpenCall) -> ProofsClient<Channel> {
+fn proofs_client(call: &InFlightCall) -> ProofsClient<Channel> {
     ProofsClient::new(call.channel())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-fn ledger_client(call: &OpenCall) -> LedgerClient<Channel> {
+fn ledger_client(call: &InFlightCall) -> LedgerClient<Channel> {
     LedgerClient::new(call.channel())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)

@@ -47,7 +47,8 @@ pub trait OutputAccumulator: Default + Send {
 /// If no node responds in time.
 #[compiled_once]
 pub async fn snapshot(client: &Client, owner: &Party) -> Result<(Vec<LiveOutput>, Head), Problem> {
-    let (OutputList { page_outputs: mut listed, changes_by_id: changed }, head) = accumulate(client, owner).await?;
+    let (OutputList { page_outputs: mut listed, changes_by_id: changed }, head) =
+        accumulate_unspent_outputs(client, owner).await?;
     listed.retain(|output| !changed.contains_key(&output.id));
     listed.extend(changed.into_values().flatten());
     Ok((listed, head))
@@ -58,8 +59,11 @@ pub async fn snapshot(client: &Client, owner: &Party) -> Result<(Vec<LiveOutput>
 ///
 /// # Errors
 /// If no node responds in time.
-pub async fn accumulate<A: OutputAccumulator>(client: &Client, owner: &Party) -> Result<(A, Head), Problem> {
-    let deadline = client.deadline();
+pub async fn accumulate_unspent_outputs<A: OutputAccumulator>(
+    client: &Client,
+    owner: &Party,
+) -> Result<(A, Head), Problem> {
+    let deadline = client.new_call_deadline();
     loop {
         let mut outputs = A::default();
         let (first, last) =
@@ -141,19 +145,19 @@ pub(crate) async fn catch_up(
     size: Sequence,
     apply: &mut (dyn FnMut(&Update) + Send),
 ) -> Result<Head, Problem> {
-    let (mut deadline, mut failures) = (client.deadline(), 0);
+    let (mut deadline, mut failures) = (client.new_call_deadline(), 0);
     while head.size < size {
         let watch = Watch { from_batch: head.batch.saturating_add(1), parties: parties.to_vec(), with_records: false };
-        let (endpoint, mut updates) = Box::pin(client.updates_with_endpoint(&watch)).await?;
+        let (endpoint, mut updates) = Box::pin(client.stream_updates_with_endpoint(&watch)).await?;
         let problem = loop {
-            let update = match timeout(client.response_wait_max(), updates.next()).await {
+            let update = match timeout(client.node_response_timeout(), updates.next()).await {
                 Ok(Some(Ok(update))) => update,
                 Ok(Some(Err(problem))) => break problem,
                 Ok(None) | Err(_) => break Problem::new(ProblemKind::StaleRead, "the node is not sending updates"),
             };
             if update.head.batch > head.batch {
                 apply(&update);
-                (head, deadline, failures) = (update.head, client.deadline(), 0);
+                (head, deadline, failures) = (update.head, client.new_call_deadline(), 0);
             }
             if head.size >= size {
                 return Ok(head);

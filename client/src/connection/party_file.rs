@@ -66,7 +66,7 @@ pub struct PartyFile {
     pub unfinished_change: Option<UnfinishedChange>,
     /// The last policy version that the file's owner approved. Set only if `changes` also has later changes that were
     /// made elsewhere.
-    approved_version: Option<u64>,
+    approved_policy_version: Option<u64>,
 }
 
 impl PartyFile {
@@ -82,7 +82,7 @@ impl PartyFile {
             public_keys: Vec::new(),
             discarded_keys: BTreeSet::new(),
             unfinished_change: None,
-            approved_version: None,
+            approved_policy_version: None,
         }
     }
 

@@ -147,10 +147,14 @@ impl PolicyStatus {
     /// # Errors
     /// Returns the first check that fails, such as a missing or invalid signature.
     pub fn check(&self, signed: &SignedPolicyChange) -> Result<(), ChangeRefusal> {
-        self.check_at(signed, self.recovery_clock.advanced_to(self.read_at))
+        self.validate_change_at(signed, self.recovery_clock.advanced_to(self.read_at))
     }
 
-    pub(crate) fn check_at(&self, signed: &SignedPolicyChange, clock: RecoveryClock) -> Result<(), ChangeRefusal> {
+    pub(crate) fn validate_change_at(
+        &self,
+        signed: &SignedPolicyChange,
+        clock: RecoveryClock,
+    ) -> Result<(), ChangeRefusal> {
         if signed.change.cluster != self.head.cluster {
             return Err(ChangeRefusal::OtherLedger);
         }

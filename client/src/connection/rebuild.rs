@@ -35,7 +35,7 @@ impl RebuildCounter {
     ///
     /// # Errors
     /// Returns the same errors as [`Client::begin`].
-    pub async fn renew(client: &Client, transaction: &mut TransactionBuilder) -> Result<(), Problem> {
+    pub async fn refresh_expiry_and_head(client: &Client, transaction: &mut TransactionBuilder) -> Result<(), Problem> {
         let (context, head) = client.context_and_head().await?;
         transaction.renew(context).observed_head = head;
         Ok(())

@@ -62,7 +62,7 @@ impl RetryPolicy {
 pub(crate) struct RetryBudget {
     refill_interval: Duration,
     burst_duration: Duration,
-    full_at: Mutex<Option<Instant>>,
+    fully_refilled_at: Mutex<Option<Instant>>,
 }
 
 impl RetryBudget {
@@ -71,14 +71,14 @@ impl RetryBudget {
         Self {
             refill_interval: interval,
             burst_duration: interval * policy.retries_burst.max(1),
-            full_at: Mutex::new(None),
+            fully_refilled_at: Mutex::new(None),
         }
     }
 
     /// Takes a token, and returns how long to wait before using it.
     pub(crate) fn take_token(&self) -> Duration {
         let now = Instant::now();
-        let mut full_at = self.full_at.lock();
+        let mut full_at = self.fully_refilled_at.lock();
         let next = full_at.map_or(now, |at| at.max(now)) + self.refill_interval;
         *full_at = Some(next);
         next.duration_since(now).saturating_sub(self.burst_duration)

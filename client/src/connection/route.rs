@@ -53,7 +53,11 @@ impl Route {
             return Ok(Self { address: address.to_owned(), endpoint, connector: None });
         }
         let identity = tls.ok_or_else(|| ConfigurationFault::NoAuthority { address: address.to_owned() })?;
-        Ok(Self { address: address.to_owned(), endpoint, connector: Some(Connector::to_nodes(identity.clone())) })
+        Ok(Self {
+            address: address.to_owned(),
+            endpoint,
+            connector: Some(Connector::for_node_connections(identity.clone())),
+        })
     }
 
     pub(crate) fn dialler(&self, connect_timeout: Duration) -> Dialler {

@@ -54,7 +54,7 @@ pub struct Submitter {
     client: Client,
     queue: mpsc::UnboundedSender<InFlightSubmission>,
     // A semaphore that limits the number of submissions that are queued or awaiting a response.
-    permits: Arc<Semaphore>,
+    in_flight_permits: Arc<Semaphore>,
 }
 
 /// A future that resolves to the outcomes of an enqueued submission, one per transaction.
@@ -89,7 +89,7 @@ impl Submitter {
         Self {
             client: client.clone(),
             queue,
-            permits: Arc::new(Semaphore::new(options.open_max.min(Semaphore::MAX_PERMITS))),
+            in_flight_permits: Arc::new(Semaphore::new(options.open_max.min(Semaphore::MAX_PERMITS))),
         }
     }
 
@@ -118,9 +118,9 @@ impl Submitter {
     /// Does not panic in practice, because the semaphore that limits open submissions is never closed.
     pub async fn enqueue(&self, members: &[SignedTransaction]) -> PendingOutcomes {
         let submission = SignedSubmission::from_transactions(members);
-        let permit = Arc::clone(&self.permits).acquire_owned().await.expect("the window is never closed");
+        let permit = Arc::clone(&self.in_flight_permits).acquire_owned().await.expect("the window is never closed");
         let (reply, outcomes) = oneshot::channel();
-        let deadline: Instant = self.client.deadline();
+        let deadline: Instant = self.client.new_call_deadline();
         let in_flight = InFlightSubmission::new(submission.clone(), deadline, reply, permit);
         // Ignore a send error. If the pipeline has stopped, the submission is dropped, which wakes the caller's future
         // with an error.
@@ -131,6 +131,6 @@ impl Submitter {
     /// How many submissions can be enqueued now without waiting.
     #[must_use]
     pub fn room(&self) -> usize {
-        self.permits.available_permits()
+        self.in_flight_permits.available_permits()
     }
 }

@@ -17,7 +17,7 @@ use crate::connection::client::{Client, IdempotencyKeys};
 use crate::connection::rebuild::REBUILDS_MAX;
 use crate::connection::signer::Signer;
 use crate::funding::legs::{
-    allocations_to_settle, refundable_prefix, replace_allocations, required_funds, unfunded_legs,
+    allocations_fitting_one_refund, allocations_to_settle, replace_allocations, required_funds, unfunded_legs,
 };
 use crate::funding::wallet::{Claim, Wallet, WalletOptions};
 use crate::transaction::build_fault::BuildFault;
@@ -29,7 +29,7 @@ use crate::transaction::outputs::allocations_of;
 use crate::transaction::prepared::Prepared;
 
 use execution::RequiredInputs;
-use funding::FundsQueues;
+use funding::FundsWaitQueues;
 
 /// A low-level handle that acts for one party, with one transaction per operation. Clones share their wallet.
 ///
@@ -56,7 +56,7 @@ pub struct Account {
     signer: Arc<dyn Signer>,
     reference: Option<SettlementReference>,
     submit_observer: Option<SubmitObserver>,
-    funds_queues: Arc<FundsQueues>,
+    funds_wait_queues: Arc<FundsWaitQueues>,
 }
 
 #[derive(Clone)]
@@ -105,7 +105,7 @@ impl Account {
     }
 
     fn new(client: Client, wallet: Wallet, signer: Arc<dyn Signer>) -> Self {
-        Self { client, wallet, signer, reference: None, submit_observer: None, funds_queues: Arc::default() }
+        Self { client, wallet, signer, reference: None, submit_observer: None, funds_wait_queues: Arc::default() }
     }
 
     /// Returns a clone of the account that uses `reference` as the idempotency key of [`Self::issue`],
@@ -170,7 +170,7 @@ impl Account {
     /// If the quantity is not positive, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn issue(&self, symbol: Symbol, to: Party, quantity: Quantity) -> Result<Outcome, AccountFault> {
-        self.run(RequiredInputs::NONE, &mut |transaction, _| {
+        self.execute_operation(RequiredInputs::NONE, &mut |transaction, _| {
             Ok(vec![self.prepare_with_reference(transaction.issue(self.asset(symbol), to, quantity))?])
         })
         .await
@@ -183,7 +183,7 @@ impl Account {
     #[compiled_once]
     pub async fn describe(&self, symbol: Symbol, name: AssetName, decimals: u8) -> Result<Outcome, AccountFault> {
         let description = AssetDescription { asset: self.asset(symbol), name, decimals };
-        self.run(RequiredInputs::NONE, &mut |transaction, _| {
+        self.execute_operation(RequiredInputs::NONE, &mut |transaction, _| {
             Ok(vec![transaction.describe(description.clone()).prepare()?])
         })
         .await
@@ -199,14 +199,18 @@ impl Account {
     #[compiled_once]
     pub async fn redeem(&self, symbol: Symbol, quantity: Quantity) -> Result<Outcome, AccountFault> {
         let (asset, party) = (self.asset(symbol), self.party());
-        self.run_idempotent(RequiredInputs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
-            if self.reference.is_none() {
-                return Ok(vec![transaction.spend_all(inputs).redeem(asset, party, quantity).prepare()?]);
-            }
-            let mut payment = transaction.clone();
-            payment.spend_all(inputs).transfer(party, party, asset, quantity);
-            chain_atomically(self.prepare_with_reference(&mut payment)?, transaction.redeem(asset, party, quantity))
-        })
+        self.execute_idempotent_operation(
+            RequiredInputs::Funds(&[(asset, quantity)], 0),
+            None,
+            &mut |transaction, inputs| {
+                if self.reference.is_none() {
+                    return Ok(vec![transaction.spend_all(inputs).redeem(asset, party, quantity).prepare()?]);
+                }
+                let mut payment = transaction.clone();
+                payment.spend_all(inputs).transfer(party, party, asset, quantity);
+                chain_atomically(self.prepare_with_reference(&mut payment)?, transaction.redeem(asset, party, quantity))
+            },
+        )
         .await
     }
 
@@ -218,10 +222,14 @@ impl Account {
     /// be read. This call has then paid nothing.
     #[compiled_once]
     pub async fn transfer(&self, to: Party, asset: AssetType, quantity: Quantity) -> Result<Outcome, AccountFault> {
-        self.run_idempotent(RequiredInputs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
-            transaction.spend_all(inputs).transfer(self.party(), to, asset, quantity);
-            Ok(vec![self.prepare_with_reference(transaction)?])
-        })
+        self.execute_idempotent_operation(
+            RequiredInputs::Funds(&[(asset, quantity)], 0),
+            None,
+            &mut |transaction, inputs| {
+                transaction.spend_all(inputs).transfer(self.party(), to, asset, quantity);
+                Ok(vec![self.prepare_with_reference(transaction)?])
+            },
+        )
         .await
     }
 
@@ -233,7 +241,7 @@ impl Account {
     #[compiled_once]
     pub async fn merge(&self, asset: AssetType) -> Result<Outcome, AccountFault> {
         let positions_to_merge = self.mergeable_positions(&asset, self.client.cluster().await?.limits.inputs_max);
-        self.run(RequiredInputs::Outputs(&positions_to_merge), &mut |transaction, inputs| {
+        self.execute_operation(RequiredInputs::Outputs(&positions_to_merge), &mut |transaction, inputs| {
             Ok(vec![transaction.spend_all(inputs).prepare()?])
         })
         .await
@@ -249,7 +257,7 @@ impl Account {
     #[compiled_once]
     pub async fn claim_for_swap(&self, asset: AssetType, quantity: Quantity) -> Result<Vec<Claim>, AccountFault> {
         let inputs_max = self.client.cluster().await?.limits.inputs_max / 2;
-        let claims = self.claim_funds(&[(asset, quantity)], inputs_max, &mut self.client.deadline()).await;
+        let claims = self.claim_funds(&[(asset, quantity)], inputs_max, &mut self.client.new_call_deadline()).await;
         if matches!(claims, Err(AccountFault::Shortage(_)))
             && let Some(repeat) =
                 self.client.find_duplicate_rejection(&IdempotencyKeys::new(self.party_and_reference(), [])).await?
@@ -278,7 +286,7 @@ impl Account {
         let needs = required_funds(terms, &legs)?;
         let mut body = None;
         let outcome = self
-            .run_idempotent(RequiredInputs::Funds(&needs, 0), Some(terms), &mut |transaction, inputs| {
+            .execute_idempotent_operation(RequiredInputs::Funds(&needs, 0), Some(terms), &mut |transaction, inputs| {
                 transaction.spend_all(inputs);
                 for leg in &legs {
                     transaction.propose(terms, *leg, expires_at);
@@ -312,7 +320,7 @@ impl Account {
         let mut replacements = if selected_allocations.len() < allocations.len() { REBUILDS_MAX } else { 0 };
         loop {
             let outcome = self
-                .run_idempotent(
+                .execute_idempotent_operation(
                     RequiredInputs::Funds(&needs, selected_allocations.len()),
                     Some(terms),
                     &mut |transaction, inputs| {
@@ -363,14 +371,14 @@ impl Account {
 
     async fn refund(&self, mut remaining: &[LiveOutput], refund: RefundKind<'_>) -> Result<Outcome, AccountFault> {
         loop {
-            let (batch, rest) = remaining.split_at(refundable_prefix(remaining).len());
+            let (batch, rest) = remaining.split_at(allocations_fitting_one_refund(remaining).len());
             let needs = if matches!(refund, RefundKind::Reject(_)) {
                 RequiredInputs::NONE
             } else {
                 RequiredInputs::Outputs(batch)
             };
             let outcome = self
-                .run(needs, &mut |transaction, inputs| {
+                .execute_operation(needs, &mut |transaction, inputs| {
                     let transaction = match refund {
                         RefundKind::Reject(terms) => transaction.reject(terms, batch, self.party()),
                         RefundKind::Withdraw => inputs.iter().fold(transaction, TransactionBuilder::withdraw),

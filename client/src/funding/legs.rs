@@ -72,7 +72,7 @@ pub(crate) async fn replace_allocations(
 /// Returns the longest prefix of `allocations` that one transaction can refund without exceeding the size limit or
 /// overflowing a sum.
 #[must_use]
-pub fn refundable_prefix(allocations: &[LiveOutput]) -> &[LiveOutput] {
+pub fn allocations_fitting_one_refund(allocations: &[LiveOutput]) -> &[LiveOutput] {
     let mut sums = BTreeMap::<AssetType, Quantity>::new();
     let mut fits = |(asset, quantity)| {
         let sum = sums.entry(asset).or_default();

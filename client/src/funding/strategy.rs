@@ -60,11 +60,11 @@ use attempt::TransactionSender;
 use engine::{Engine, EngineOptions, MergePolicy, SharedFunds};
 use intake::StrategyHandle;
 use metrics::SharedMetrics;
-use selection::{InputSelector, SizedPool};
-use sizes::SizeEstimate;
+use selection::{InputSelector, SizedPositionPool};
+use sizes::RequestSizeEstimate;
 
 pub(crate) use engine::RefreshMode;
-pub(crate) use request::RequestGuard;
+pub(crate) use request::RequestLifetimeGuard;
 
 pub use command::{CoSigner, SignsAll};
 pub use config::{StrategyConfig, StrategyConfigFault};
@@ -259,8 +259,12 @@ pub(crate) async fn open_with_refresh_mode(
         outbox: options.outbox.clone(),
         metrics: SharedMetrics::default(),
     });
-    let merge_down_to =
-        |keep: usize| Some(MergePolicy { threshold: keep.saturating_add(SURPLUS_POSITIONS_MAX), unmerged_count: keep });
+    let merge_down_to = |keep: usize| {
+        Some(MergePolicy {
+            free_position_count_threshold: keep.saturating_add(SURPLUS_POSITIONS_MAX),
+            unmerged_position_count: keep,
+        })
+    };
     let serial = EngineOptions {
         batch_size_max: 1,
         linger: Duration::ZERO,
@@ -293,10 +297,10 @@ pub(crate) async fn open_with_refresh_mode(
                 cost_model: options.cost_model,
                 collection_window: clamp_wait(*gather),
             };
-            return Ok(Arc::new(split::open(sender, planner, options).await?));
+            return Ok(Arc::new(split::start_strategy(sender, planner, options).await?));
         }
         StrategyConfig::Naive => (
-            InputSelector::IgnoreClaims,
+            InputSelector::LargestIgnoringClaims,
             EngineOptions { retries_max: 0, merge_policy: None, ..concurrent(1, Duration::ZERO) },
         ),
         StrategyConfig::Serial => (InputSelector::AllPositions, serial),
@@ -306,27 +310,29 @@ pub(crate) async fn open_with_refresh_mode(
             EngineOptions { has_queue_per_asset: true, ..batching_options(*batch, *linger) },
         ),
         StrategyConfig::Bookkeeping { batch, linger, net_at } => {
-            let netting_policy = Some(MergePolicy { threshold: *net_at, unmerged_count: 0 });
+            let netting_policy =
+                Some(MergePolicy { free_position_count_threshold: *net_at, unmerged_position_count: 0 });
             (
-                InputSelector::Bookkeeping,
+                InputSelector::NegativePositionUnderGrant,
                 EngineOptions { merge_policy: netting_policy, ..concurrent(*batch, *linger) },
             )
         }
         StrategyConfig::Shards { target, batch, linger } => {
             let engine = EngineOptions { merge_policy: merge_down_to(*target), ..concurrent(*batch, *linger) };
-            (InputSelector::Shards { target_count: *target }, engine)
+            (InputSelector::EqualShards { target_shard_count: *target }, engine)
         }
         StrategyConfig::P99 { target, batch, linger } => {
-            let pool = SizedPool { target_count: *target, size_estimate: SizeEstimate::new() };
+            let pool =
+                SizedPositionPool { target_position_count: *target, request_size_estimate: RequestSizeEstimate::new() };
             (
-                InputSelector::Sized(pool),
+                InputSelector::BestFitFromPool(pool),
                 EngineOptions { merge_policy: merge_down_to(*target), ..concurrent(*batch, *linger) },
             )
         }
     };
     let funds = SharedFunds::default();
     let engine = Engine::open(Arc::clone(&sender), selector, engine, funds.clone()).await?;
-    let swap_limits = engine.swap_limits().ok_or("swap in one transaction: `naive` claims no positions");
+    let swap_limits = engine.swap_batching_limits().ok_or("swap in one transaction: `naive` claims no positions");
     let (intake, arrivals) = StrategyHandle::open(sender, funds, options, swap_limits);
     drop(seams::tasks::spawn(engine.run(arrivals)));
     Ok(Arc::new(intake))

@@ -32,7 +32,7 @@ use crate::transaction::faults::Shortage;
 use crate::transaction::outcome::{Outcome, spent_input};
 use crate::transaction::prepared::Prepared;
 
-use index::{OutputHold, WalletIndex};
+use index::{OutputHoldReason, WalletIndex};
 
 pub use index::Balance;
 
@@ -50,7 +50,7 @@ pub struct WalletOptions {
 /// If the ledger is restored from a backup, the wallet becomes empty, and [`Self::status`] returns the reason.
 #[derive(Debug, Clone)]
 pub struct Wallet {
-    shared: Arc<WalletInner>,
+    inner: Arc<WalletInner>,
     // This guard aborts the update task when the wallet's last clone is dropped.
     _update_task: Arc<UpdateTask>,
 }
@@ -61,7 +61,7 @@ struct WalletInner {
     client: Client,
     index: Mutex<WalletIndex>,
     head: watch::Sender<Head>,
-    status: watch::Sender<Result<(), Problem>>,
+    sync_status: watch::Sender<Result<(), Problem>>,
 }
 
 #[derive(Debug)]
@@ -92,30 +92,31 @@ impl Wallet {
     pub async fn open(client: &Client, parties: &[Party], options: WalletOptions) -> Result<Self, Problem> {
         assert!(!parties.is_empty(), "a wallet needs at least one party");
         let snapshot = follow::take_snapshot(client, parties).await?;
-        let next_batch = snapshot.first_head.batch.saturating_add(1);
-        let proposals_since = options.proposals_since.filter(|_| !snapshot.has_proposals);
+        let next_batch = snapshot.head_at_first_page.batch.saturating_add(1);
+        let proposals_since = options.proposals_since.filter(|_| !snapshot.includes_proposals);
         let from = proposals_since.unwrap_or(next_batch).clamp(1, next_batch);
         // Start from an older head when replaying old updates, because the index contains already spent outputs until
         // the replay catches up.
-        let replay_start = Head { batch: from.saturating_sub(1), size: Sequence::default(), ..snapshot.first_head };
-        let (head, _) = watch::channel(if from == next_batch { snapshot.first_head } else { replay_start });
+        let replay_start =
+            Head { batch: from.saturating_sub(1), size: Sequence::default(), ..snapshot.head_at_first_page };
+        let (head, _) = watch::channel(if from == next_batch { snapshot.head_at_first_page } else { replay_start });
         let shared = Arc::new(WalletInner {
             parties: parties.to_vec(),
             client: client.clone(),
             index: Mutex::new(snapshot.index),
             head,
-            status: watch::Sender::new(Ok(())),
+            sync_status: watch::Sender::new(Ok(())),
         });
         let task = seams::tasks::spawn(follow::follow_updates(client.clone(), Arc::clone(&shared), from));
-        let wallet = Self { shared, _update_task: Arc::new(UpdateTask(task)) };
-        wallet.wait_until_batch(client, snapshot.last_head.batch).await?;
+        let wallet = Self { inner: shared, _update_task: Arc::new(UpdateTask(task)) };
+        wallet.wait_until_batch(client, snapshot.newest_head.batch).await?;
         Ok(wallet)
     }
 
     /// Returns the parties whose outputs the wallet tracks.
     #[must_use]
     pub fn parties(&self) -> &[Party] {
-        &self.shared.parties
+        &self.inner.parties
     }
 
     /// Checks that the wallet's ledger has not been replaced. This makes no request.
@@ -124,13 +125,13 @@ impl Wallet {
     /// [`crate::LedgerMismatch::OtherIncarnation`] if the ledger was restored from a backup. The wallet then has no outputs,
     /// balances or proposals. Reconcile your records, and open a new wallet with a new client.
     pub fn status(&self) -> Result<(), Problem> {
-        self.shared.status.borrow().clone()
+        self.inner.sync_status.borrow().clone()
     }
 
     /// Returns the ledger head of the latest batch that the wallet has applied.
     #[must_use]
     pub fn head(&self) -> Head {
-        *self.shared.head.borrow()
+        *self.inner.head.borrow()
     }
 
     /// Waits until the wallet has applied batch number `batch`, or the client's deadline passes.
@@ -152,7 +153,7 @@ impl Wallet {
     }
 
     async fn wait_until(&self, client: &Client, mut reached: impl FnMut(&Head) -> bool) -> Result<Head, Problem> {
-        let (mut heads, mut status) = (self.shared.head.subscribe(), self.shared.status.subscribe());
+        let (mut heads, mut status) = (self.inner.head.subscribe(), self.inner.sync_status.subscribe());
         let wait_for_head = async {
             loop {
                 self.status()?;
@@ -168,7 +169,7 @@ impl Wallet {
                 }
             }
         };
-        match timeout_at(client.deadline(), wait_for_head).await {
+        match timeout_at(client.new_call_deadline(), wait_for_head).await {
             Ok(result) => result,
             Err(elapsed) => {
                 Err(Problem::new(ProblemKind::StaleRead, format!("the wallet has not caught up yet: {elapsed}")))
@@ -179,61 +180,61 @@ impl Wallet {
     /// The owner's balance of an asset.
     #[must_use]
     pub fn balance(&self, owner: &Party, asset: &AssetType) -> Balance {
-        self.shared.index().balance(owner, asset)
+        self.inner.index().balance(owner, asset)
     }
 
     /// The assets in which the owner holds any output.
     #[must_use]
     pub fn assets(&self, owner: &Party) -> Vec<AssetType> {
-        self.shared.index().assets(owner)
+        self.inner.index().assets(owner)
     }
 
     /// Returns the owner's positions of an asset, including reserved positions, by ascending quantity.
     #[must_use]
     pub fn positions(&self, owner: &Party, asset: &AssetType) -> Vec<LiveOutput> {
-        self.shared.index().positions(owner, asset)
+        self.inner.index().positions(owner, asset)
     }
 
     /// Returns the allocations that are refundable to one of the wallet's parties, in ascending order of their ids.
     #[must_use]
     pub fn allocations(&self) -> Vec<LiveOutput> {
-        self.shared.index().allocations()
+        self.inner.index().allocations()
     }
 
     /// The grants of the wallet's parties, in ascending order of their identifiers.
     #[must_use]
     pub fn grants(&self) -> Vec<LiveOutput> {
-        self.shared.index().grants()
+        self.inner.index().grants()
     }
 
     /// Returns the unspent output with this id, if one of the wallet's parties holds it.
     #[must_use]
     pub fn output(&self, id: &OutputId) -> Option<LiveOutput> {
-        self.shared.index().output(id)
+        self.inner.index().output(id)
     }
 
     /// Returns the open, unexpired proposals that involve one of the wallet's parties, with their allocations.
     #[must_use]
     pub fn proposals(&self) -> Vec<Proposal> {
-        self.shared.index().proposals()
+        self.inner.index().proposals()
     }
 
     /// Returns the open proposal with this terms id, if the wallet knows it.
     #[must_use]
     pub fn proposal(&self, terms: &TermsId) -> Option<Proposal> {
-        self.shared.index().proposal(terms)
+        self.inner.index().proposal(terms)
     }
 
     /// Adds a proposal that was received outside the ledger.
     pub fn learn(&self, proposal: &Proposal) {
-        self.shared.index().insert_proposal(proposal);
+        self.inner.index().insert_proposal(proposal);
     }
 
     /// Marks allocations as spent and removes them from their proposals, without waiting for the ledger's update.
     pub fn forget(&self, allocations: &[OutputId]) {
-        let mut index = self.shared.index();
+        let mut index = self.inner.index();
         for id in allocations {
-            index.set_hold(*id, OutputHold::Spent);
+            index.set_hold(*id, OutputHoldReason::Spent);
         }
     }
 
@@ -244,12 +245,12 @@ impl Wallet {
     /// If the owner's funds are insufficient, in use, or spread over too many positions. Returns [`Shortage::Locked`]
     /// after a restore, because the funds are then unknown.
     pub fn select(&self, owner: &Party, asset: &AssetType, quantity: Quantity) -> Result<Claim, Shortage> {
-        let mut index = self.shared.index();
+        let mut index = self.inner.index();
         if self.status().is_err() {
             let (free, claimed, allocated) = Default::default();
             return Err(Shortage::Locked { wanted: quantity, free, claimed, allocated });
         }
-        index.release_expired(self.shared.client.now());
+        index.release_expired_holds(self.inner.client.now());
         let selected_inputs = index.select_inputs(owner, asset, quantity)?;
         Ok(self.create_claim(&mut index, selected_inputs))
     }
@@ -270,12 +271,13 @@ impl Wallet {
         asset: &AssetType,
         quantity: Quantity,
     ) -> Result<Option<(Prepared, Claim)>, AccountFault> {
-        let client = &self.shared.client;
+        let client = &self.inner.client;
         // Catch up with the ledger first, so that the wallet reflects the previous merge.
         self.wait_until_size(client, client.position(Consistency::Linearizable).await?.size).await?;
         let mut transaction = client.begin().await?;
-        let mut index = self.shared.index();
-        let Some(merge) = index.next_merge(owner, asset, quantity, transaction.context().limits.inputs_max / 2) else {
+        let mut index = self.inner.index();
+        let Some(merge) = index.plan_next_merge(owner, asset, quantity, transaction.context().limits.inputs_max / 2)
+        else {
             return Ok(None);
         };
         merge.add_to(&mut transaction);
@@ -285,16 +287,16 @@ impl Wallet {
     /// Reserves exactly these outputs. Returns `None` and reserves nothing if any of them is not free.
     #[must_use]
     pub fn claim(&self, outputs: &[OutputId]) -> Option<Claim> {
-        let mut index = self.shared.index();
-        let free_outputs: Option<Vec<LiveOutput>> = outputs.iter().map(|id| index.free_output(id)).collect();
+        let mut index = self.inner.index();
+        let free_outputs: Option<Vec<LiveOutput>> = outputs.iter().map(|id| index.find_unreserved_output(id)).collect();
         free_outputs.map(|free_outputs| self.create_claim(&mut index, free_outputs))
     }
 
     fn create_claim(&self, index: &mut WalletIndex, outputs: Vec<LiveOutput>) -> Claim {
         for output in &outputs {
-            index.set_hold(output.id, OutputHold::Claimed);
+            index.set_hold(output.id, OutputHoldReason::Claimed);
         }
-        Claim { shared: Arc::clone(&self.shared), outputs }
+        Claim { wallet: Arc::clone(&self.inner), outputs }
     }
 }
 
@@ -303,7 +305,7 @@ impl Wallet {
 #[derive(Debug)]
 #[must_use = "dropping a claim frees its outputs"]
 pub struct Claim {
-    shared: Arc<WalletInner>,
+    wallet: Arc<WalletInner>,
     outputs: Vec<LiveOutput>,
 }
 
@@ -319,10 +321,10 @@ impl Claim {
     /// until log time reaches `valid_until` or the ledger shows them as spent.
     pub fn conclude(self, outcome: &Outcome) {
         match outcome {
-            Outcome::Committed { .. } => self.finish(|_| Some(OutputHold::Spent)),
+            Outcome::Committed { .. } => self.hold_or_release_outputs(|_| Some(OutputHoldReason::Spent)),
             Outcome::Rejected { rejection, .. } => {
                 let conflicting_input = spent_input(rejection);
-                self.finish(|id| (Some(*id) == conflicting_input).then_some(OutputHold::Spent));
+                self.hold_or_release_outputs(|id| (Some(*id) == conflicting_input).then_some(OutputHoldReason::Spent));
             }
             // nothing was consumed, so dropping the claim frees the outputs
             Outcome::Refused { .. } => {}
@@ -333,11 +335,11 @@ impl Claim {
     /// Extends the reservation until log time reaches `valid_until`. Use this when another party submits the
     /// transaction.
     pub fn hold_until(self, valid_until: LogTime) {
-        self.finish(|_| Some(OutputHold::PendingUntil(valid_until)));
+        self.hold_or_release_outputs(|_| Some(OutputHoldReason::PendingUntil(valid_until)));
     }
 
-    fn finish(mut self, hold: impl Fn(&OutputId) -> Option<OutputHold>) {
-        let mut index = self.shared.index();
+    fn hold_or_release_outputs(mut self, hold: impl Fn(&OutputId) -> Option<OutputHoldReason>) {
+        let mut index = self.wallet.index();
         for output in std::mem::take(&mut self.outputs) {
             match hold(&output.id) {
                 Some(hold) => index.set_hold(output.id, hold),
@@ -349,7 +351,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let mut index = self.shared.index();
+        let mut index = self.wallet.index();
         for output in &self.outputs {
             index.release(&output.id);
         }

@@ -41,11 +41,11 @@ pub(super) struct AccountState {
     party: Party,
     pub(super) signer: Arc<SignerWithTimeout>,
     /// The party file or key file from which the account was opened.
-    pub(super) source_path: OnceLock<PathBuf>,
+    pub(super) party_or_key_file_path: OnceLock<PathBuf>,
     /// A client that uses only this party's read credential.
     client: Client,
     /// The contention strategy that funds the account's writes, or `None` once the connection is closed.
-    strategy: Mutex<Option<Arc<Swapper>>>,
+    funding_strategy: Mutex<Option<Arc<Swapper>>>,
     pub(super) reference_queues: ReferenceQueues,
     pub(super) swaps: Mutex<OpenSwaps>,
     pub(super) opened_at: LogTime,
@@ -110,25 +110,30 @@ impl Account {
         let signer = Arc::new(SignerWithTimeout::new(signer, timeout));
         let owner = StrategyOwner { signer: signer.as_dyn_signer(), assets: AssetScope::ALL };
         let options = StrategyOptions { submitter: Some(ledger.0.submitter.clone()), ..StrategyOptions::default() };
-        let strategy =
-            match strategy::open_with_refresh_mode(&client, owner, &ledger.0.strategy, &options, RefreshMode::OnDemand)
-                .await
-            {
-                Ok(strategy) => Mutex::new(Some(Arc::new(
-                    strategy.swapper().map_err(Error::from_unsettled)?.with_limited_reservations(),
-                ))),
-                Err(OpenFault::Problem(problem)) => return Err(problem.into()),
-                Err(fault) => return Err(Error::invalid_argument(fault)),
-            };
+        let strategy = match strategy::open_with_refresh_mode(
+            &client,
+            owner,
+            &ledger.0.funding_strategy,
+            &options,
+            RefreshMode::OnDemand,
+        )
+        .await
+        {
+            Ok(strategy) => Mutex::new(Some(Arc::new(
+                strategy.swapper().map_err(Error::from_unsettled)?.with_limited_reserved_funds(),
+            ))),
+            Err(OpenFault::Problem(problem)) => return Err(problem.into()),
+            Err(fault) => return Err(Error::invalid_argument(fault)),
+        };
         let opened_at = client.now();
         let (file, reference_queues, swaps, expected_repeats, reference_lookups, balance_lookups) = Default::default();
         let state = AccountState {
             ledger: ledger.clone(),
             party,
             signer,
-            source_path: file,
+            party_or_key_file_path: file,
             client,
-            strategy,
+            funding_strategy: strategy,
             reference_queues,
             swaps,
             opened_at,
@@ -147,8 +152,8 @@ impl Account {
         &self.state.client
     }
 
-    pub(super) fn strategy(&self) -> Result<Arc<Swapper>, Error> {
-        self.state.strategy.lock().clone().ok_or_else(Error::connection_closed)
+    pub(super) fn funding_strategy(&self) -> Result<Arc<Swapper>, Error> {
+        self.state.funding_strategy.lock().clone().ok_or_else(Error::connection_closed)
     }
 }
 
@@ -156,7 +161,7 @@ impl AccountState {
     /// Releases the funds of open swap offers, and drops the strategy so that its task exits.
     pub(super) fn stop(&self) {
         *self.swaps.lock() = OpenSwaps::default();
-        *self.strategy.lock() = None;
+        *self.funding_strategy.lock() = None;
     }
 }
 

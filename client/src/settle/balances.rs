@@ -37,7 +37,7 @@ impl Account {
         let early_cursor =
             if is_injected(InjectedBug::BalanceCursorReadFirst) { Some(self.ledger().cursor().await?) } else { None };
         let Balances { head, balances_by_asset: mut assets } =
-            self.ledger().read(self.timeout, || self.fetch_balances(Some(asset.id()))).await?;
+            self.ledger().read_with_retries(self.timeout, || self.fetch_balances(Some(asset.id()))).await?;
         Ok(Balance::new(
             asset,
             assets.remove(&asset.id()).unwrap_or_default(),
@@ -64,7 +64,7 @@ impl Account {
             let Balances { head, balances_by_asset: assets } = self.fetch_balances(None).await?;
             self.balances_from_sums(&assets, &self.ledger().cursor_at(&head)).await
         };
-        self.ledger().read(self.timeout, read).await
+        self.ledger().read_with_retries(self.timeout, read).await
     }
 
     /// The party's balances at `cursor`, which must be within the retained history. A node reads all later batches, so
@@ -86,10 +86,11 @@ impl Account {
         let (ledger, client) = (self.ledger(), self.client());
         let read = || async {
             ledger.check_cursor(cursor).await?;
-            let cursor_time = client.find_position(Some(After::Batch(cursor.batch()))).await?.log_time;
+            let cursor_time = client.find_log_position(Some(After::Batch(cursor.batch()))).await?.log_time;
             Ok((cursor_time, client.balances(self.party(), None, cursor_time).await?))
         };
-        let (cursor_time, Balances { head, balances_by_asset: mut assets }) = ledger.read(self.timeout, read).await?;
+        let (cursor_time, Balances { head, balances_by_asset: mut assets }) =
+            ledger.read_with_retries(self.timeout, read).await?;
         let mut feed = ChangeFeed::new(ledger, vec![self.party()], self.timeout, Some(cursor.clone()));
         feed.end_cursor = Some(ledger.cursor_at(&head));
         while let Some(batches) = feed.next().await? {
@@ -97,7 +98,7 @@ impl Account {
             changes
                 .for_each(|change| add_to_balance(&mut assets, change.asset, -change.balance_change_at(cursor_time)));
         }
-        ledger.read(self.timeout, || self.balances_from_sums(&assets, cursor)).await
+        ledger.read_with_retries(self.timeout, || self.balances_from_sums(&assets, cursor)).await
     }
 
     async fn fetch_balances(&self, asset: Option<AssetType>) -> Result<Balances, Error> {
@@ -140,7 +141,8 @@ impl Balance {
         &self.locked
     }
 
-    /// The sum of the available and locked amounts. The [`super::Event::changes`] of all events add up to this total.
+    /// The sum of the available and locked amounts. The [`super::Event::balance_changes`] of all events add up to this
+    /// total.
     ///
     /// ```
     /// # client::example!(alice, usd => {

@@ -27,7 +27,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// The minimum time that must remain for another attempt. With less, a call reports why the cluster is unavailable
 /// instead of retrying and timing out.
-pub(super) const RETRY_TIME_LEFT_MIN: Duration = Duration::from_secs(2);
+pub(super) const TIME_LEFT_FOR_RETRY_MIN: Duration = Duration::from_secs(2);
 /// The interval at which a write that is waiting for its outcome checks whether the ledger was restored from a backup.
 pub(super) const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum size of the asset cache. A limit is needed because anyone can send a party new assets.
@@ -43,7 +43,7 @@ pub struct Ledger(pub(super) Arc<Connection>);
 pub(super) struct Connection {
     client: Client,
     pub(super) submitter: Submitter,
-    pub(super) strategy: StrategyConfig,
+    pub(super) funding_strategy: StrategyConfig,
     pub(super) timeout: Duration,
     /// A cache of assets. An asset is cached only once its issuer has set its name and decimals, which then never
     /// change.
@@ -53,7 +53,7 @@ pub(super) struct Connection {
     restore_check: Mutex<RestoreCheck>,
     pub(super) is_closed: watch::Sender<bool>,
     /// Tracks the writes in flight. Each write holds a receiver, so `close` can wait until all receivers are dropped.
-    pub(super) writes_in_flight: watch::Sender<()>,
+    pub(super) in_flight_write_tracker: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -69,7 +69,7 @@ pub struct LedgerBuilder {
     client: ClientBuilder,
     tls: Option<TlsFiles>,
     timeout: Duration,
-    strategy: StrategyConfig,
+    funding_strategy: StrategyConfig,
     should_conceal_balances: bool,
 }
 
@@ -116,7 +116,7 @@ impl LedgerBuilder {
     /// # });
     /// ```
     pub fn strategy(self, strategy: StrategyConfig) -> Self {
-        Self { strategy, ..self }
+        Self { funding_strategy: strategy, ..self }
     }
 
     /// Sets whether accounts on a private ledger hide their balances from receivers, by first splitting the exact
@@ -168,7 +168,8 @@ impl LedgerBuilder {
     /// If a setting is invalid, or no node of the ledger responds within the timeout.
     #[compiled_once]
     pub async fn connect(self) -> Result<Ledger, Error> {
-        let Self { mut client, tls, timeout, strategy, should_conceal_balances: conceals_balances } = self;
+        let Self { mut client, tls, timeout, funding_strategy: strategy, should_conceal_balances: conceals_balances } =
+            self;
         if matches!(strategy, StrategyConfig::Naive | StrategyConfig::Split { .. } | StrategyConfig::Command) {
             return Err(Error::invalid_argument(format_args!(
                 "accounts do not support the strategy `{strategy}`: use `shards`"
@@ -188,14 +189,14 @@ impl LedgerBuilder {
         Ok(Ledger(Arc::new(Connection {
             submitter: Submitter::start(&client, SubmitterOptions::default()),
             client,
-            strategy,
+            funding_strategy: strategy,
             timeout,
             asset_cache: Mutex::default(),
             asset_lookups: SharedLookups::default(),
             accounts: Mutex::default(),
             restore_check: Mutex::default(),
             is_closed: watch::Sender::new(false),
-            writes_in_flight: watch::Sender::new(()),
+            in_flight_write_tracker: watch::Sender::new(()),
         })))
     }
 }
@@ -215,7 +216,7 @@ impl Ledger {
             client,
             tls: None,
             timeout: DEFAULT_TIMEOUT,
-            strategy: DEFAULT_STRATEGY,
+            funding_strategy: DEFAULT_STRATEGY,
             should_conceal_balances: true,
         }
         .timeout(DEFAULT_TIMEOUT)
@@ -274,7 +275,8 @@ impl Ledger {
                 "the signer acts for {actual}, not for {party}: check the key"
             )));
         }
-        let account = self.read(self.0.timeout, || Account::open(self, party, Arc::clone(&signer))).await?;
+        let account =
+            self.read_with_retries(self.0.timeout, || Account::open(self, party, Arc::clone(&signer))).await?;
         let mut accounts = self.0.accounts.lock();
         if accounts.len() == accounts.capacity() {
             accounts.retain(|account| account.strong_count() > 0);
@@ -302,7 +304,7 @@ impl Ledger {
         let symbol = symbol.trim().parse().map_err(Error::invalid_argument)?;
         let issuer =
             issuer.parse().map_err(|fault| Error::invalid_argument(format_args!("invalid issuer: {fault}")))?;
-        self.read(self.0.timeout, || self.find_asset(AssetType { issuer, symbol })).await
+        self.read_with_retries(self.0.timeout, || self.find_asset(AssetType { issuer, symbol })).await
     }
 
     /// The current time: the local clock, corrected if the ledger's clock is known to be ahead.
@@ -341,7 +343,7 @@ impl Ledger {
     #[compiled_once]
     pub async fn close(&self) {
         self.0.is_closed.send_replace(true);
-        let _finished = timeout(self.0.timeout, self.0.writes_in_flight.closed()).await;
+        let _finished = timeout(self.0.timeout, self.0.in_flight_write_tracker.closed()).await;
         self.0.accounts.lock().drain(..).filter_map(|account| account.upgrade()).for_each(|account| account.stop());
     }
 
@@ -376,11 +378,16 @@ impl Ledger {
             client.forgotten_references(Consistency::Linearizable).await.map(|status| status.head.log_time >= time)
         };
         Ok(client.now() >= time
-            && (is_reached().await? || (client.reach_log_time(time, client.deadline()).await && is_reached().await?)))
+            && (is_reached().await?
+                || (client.try_advance_log_time_to(time, client.new_call_deadline()).await && is_reached().await?)))
     }
 
     /// Runs a read with retries, unless the connection is closed.
-    pub(super) async fn read<T, F>(&self, time_limit: Duration, attempt: impl Fn() -> F) -> Result<T, Error>
+    pub(super) async fn read_with_retries<T, F>(
+        &self,
+        time_limit: Duration,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -397,7 +404,7 @@ impl Ledger {
         let attempts = async {
             loop {
                 match attempt().await {
-                    Err(error) if error.is_transient() && started.elapsed() + RETRY_TIME_LEFT_MIN < time_limit => {
+                    Err(error) if error.is_transient() && started.elapsed() + TIME_LEFT_FOR_RETRY_MIN < time_limit => {
                         retries += 1
                     }
                     result => return result,

@@ -50,11 +50,11 @@ pub(super) struct CursorPosition {
     log_size: Sequence,
     log_root: Hash,
     /// The log position and event number of the last event read, or `None` if the batch has no further events.
-    pub(super) last_event: Option<(Sequence, u16)>,
-    /// The last party that received `last_event`. It is set only if other accounts in the stream have yet to receive
-    /// the same event.
+    pub(super) last_event_position: Option<(Sequence, u16)>,
+    /// The last party that received `last_event_position`. It is set only if other accounts in the stream have yet to
+    /// receive the same event.
     #[borsh(skip)]
-    last_party: Option<PartyPrefix>,
+    last_event_recipient: Option<PartyPrefix>,
 }
 
 impl Cursor {
@@ -65,8 +65,8 @@ impl Cursor {
     pub(super) fn sort_key(&self) -> SortKey {
         (
             self.0.batch,
-            self.0.last_event.unwrap_or((Sequence::new(u64::MAX), u16::MAX)),
-            self.0.last_party.unwrap_or([u8::MAX; _]),
+            self.0.last_event_position.unwrap_or((Sequence::new(u64::MAX), u16::MAX)),
+            self.0.last_event_recipient.unwrap_or([u8::MAX; _]),
         )
     }
 
@@ -74,7 +74,11 @@ impl Cursor {
     /// cursor still delivers the event to the parties that sort after `party`.
     pub(super) fn after_event(&self, event: &SettlementEvent, party: Option<&Party>) -> Self {
         let party = party.and_then(|party| party.as_bytes().first_chunk().copied());
-        Self(CursorPosition { last_event: Some((event.sequence, event.number)), last_party: party, ..self.0 })
+        Self(CursorPosition {
+            last_event_position: Some((event.sequence, event.number)),
+            last_event_recipient: party,
+            ..self.0
+        })
     }
 }
 
@@ -92,7 +96,7 @@ impl Ledger {
     #[compiled_once]
     pub async fn cursor(&self) -> Result<Cursor, Error> {
         let read = || async { Ok(self.cursor_at(&self.client().position(Consistency::Linearizable).await?)) };
-        self.read(self.0.timeout, read).await
+        self.read_with_retries(self.0.timeout, read).await
     }
 
     /// Returns a cursor before the oldest retained event. Use the cursor promptly, because that event is the next to be
@@ -108,8 +112,10 @@ impl Ledger {
     /// If the cluster is unavailable.
     #[compiled_once]
     pub async fn earliest_cursor(&self) -> Result<Cursor, Error> {
-        self.read(self.0.timeout, || async { Ok(self.cursor_from_position(self.client().find_position(None).await?)) })
-            .await
+        self.read_with_retries(self.0.timeout, || async {
+            Ok(self.cursor_from_position(self.client().find_log_position(None).await?))
+        })
+        .await
     }
 
     /// Returns a cursor after all settlements that committed at or before `time`. The ledger's clock applies, with
@@ -126,11 +132,11 @@ impl Ledger {
     /// [`ErrorKind::Invalid`] if the time is in the future, or [`ErrorKind::Pruned`] if it precedes the retained history.
     #[compiled_once]
     pub async fn cursor_at_time(&self, time: SystemTime) -> Result<Cursor, Error> {
-        self.read(self.0.timeout, || self.find_cursor_at_time(to_log_time(time))).await
+        self.read_with_retries(self.0.timeout, || self.find_cursor_at_time(to_log_time(time))).await
     }
 
     async fn find_cursor_at_time(&self, time: LogTime) -> Result<Cursor, Error> {
-        let find = || self.client().find_position(Some(After::TimeMs(time.unix_millis())));
+        let find = || self.client().find_log_position(Some(After::TimeMs(time.unix_millis())));
         let (mut found, now) = (find().await?, self.client().now());
         if time > now.max(found.newest_head.log_time) {
             return Err(Error::invalid_argument(
@@ -177,8 +183,8 @@ impl Ledger {
             batch,
             log_size: size,
             log_root,
-            last_event: None,
-            last_party: None,
+            last_event_position: None,
+            last_event_recipient: None,
         })
     }
 
@@ -198,7 +204,7 @@ impl Ledger {
     /// [`super::ErrorKind::Restored`] if the ledger was restored or rolled back since the cursor was created.
     #[compiled_once]
     pub async fn resume(&self, cursor: &Cursor) -> Result<u64, Error> {
-        self.read(self.0.timeout, || self.check_cursor(cursor)).await
+        self.read_with_retries(self.0.timeout, || self.check_cursor(cursor)).await
     }
 
     pub(super) async fn check_cursor(&self, Cursor(stored): &Cursor) -> Result<u64, Error> {
@@ -216,7 +222,7 @@ impl Ledger {
         if stored.batch > newest.batch || is_contained == Some(false) {
             return Err(Error::ledger_restored("the log no longer contains the cursor's position"));
         }
-        Ok(stored.batch + u64::from(stored.last_event.is_none()))
+        Ok(stored.batch + u64::from(stored.last_event_position.is_none()))
     }
 }
 
@@ -224,9 +230,9 @@ impl Display for Cursor {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (mut bytes, prefix) = (
             canonical_bytes(&self.0),
-            if self.0.last_party.is_some() { PREFIX_WITH_PARTY } else { PREFIX_WITHOUT_PARTY },
+            if self.0.last_event_recipient.is_some() { PREFIX_WITH_PARTY } else { PREFIX_WITHOUT_PARTY },
         );
-        bytes.extend(self.0.last_party.iter().flatten());
+        bytes.extend(self.0.last_event_recipient.iter().flatten());
         let checksum = hex::encode(&blake3::hash(&bytes).as_bytes()[..CHECKSUM_BYTES]);
         write!(formatter, "{prefix}{}{checksum}", hex::encode(bytes))
     }
@@ -244,7 +250,7 @@ impl FromStr for Cursor {
             let position = match prefix {
                 PREFIX_WITHOUT_PARTY => CursorPosition::try_from_slice(content),
                 PREFIX_WITH_PARTY => borsh::from_slice(content)
-                    .map(|(position, party)| CursorPosition { last_party: Some(party), ..position }),
+                    .map(|(position, party)| CursorPosition { last_event_recipient: Some(party), ..position }),
                 _ => return None,
             };
             position.ok().filter(|_| blake3::hash(content).as_bytes().starts_with(checksum))

@@ -255,7 +255,7 @@ impl Error {
 
     /// Converts `Unavailable` to `OutcomeUnknown`, for a write that could not check whether an earlier call has
     /// committed.
-    pub(super) fn unknown_if_unavailable(self) -> Self {
+    pub(super) fn map_unavailable_to_outcome_unknown(self) -> Self {
         if self.kind() == ErrorKind::Unavailable { Self::outcome_unknown(self) } else { self }
     }
 

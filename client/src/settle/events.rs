@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use ledger::books::{ChangeEvent, EventSource, MinorUnits};
+use ledger::books::{BalanceChangeEvent, EventSource, MinorUnits};
 use ledger::{AssetType, Body, Contract, EventKind, Intent, Party, Sequence, SettlementEvent, TransactionId};
 use proto::Problem;
 use proto::convert::{BatchChanges, Consistency};
@@ -18,7 +18,7 @@ use seams::sync::Mutex;
 use super::feed::ChangeFeed;
 use super::reads::fetch_body;
 use super::settlement::{assets_of, copy_proposal_details};
-use super::{Account, Amount, Asset, Cursor, Error, Kind, LOOKUPS_MAX, Ledger, Settlement};
+use super::{Account, Amount, Asset, CONCURRENT_LOOKUPS_MAX, Cursor, Error, Kind, Ledger, Settlement};
 use crate::Client;
 
 /// The maximum number of accounts in one event stream, equal to the number of read credentials that a node accepts.
@@ -44,7 +44,7 @@ type EventPage = VecDeque<(Cursor, Option<Event>)>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     party: Party,
-    changes: Vec<Amount>,
+    balance_changes: Vec<Amount>,
     settlement: Settlement,
     cursor: Cursor,
 }
@@ -232,7 +232,7 @@ impl Event {
     /// ```
     #[must_use]
     pub fn changes(&self) -> &[Amount] {
-        &self.changes
+        &self.balance_changes
     }
 
     /// The settlement in the state that it reached with this event.
@@ -293,7 +293,7 @@ async fn next_page(feed: &mut ChangeFeed) -> Result<Option<EventPage>, Error> {
 
 fn events_in_batch(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetType, Asset>) -> Vec<Event> {
     let mut events = Vec::new();
-    for ChangeEvent { event, source, parties, changes } in &batch.events {
+    for BalanceChangeEvent { event, source, parties, changes } in &batch.events {
         let mut settlement = Settlement::from_event(event, &batch.head, assets);
         if *source == EventSource::Redemption {
             settlement.kind = Kind::Redemption;
@@ -310,7 +310,7 @@ fn events_in_batch(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetTy
                 .map(|(id, sum)| assets[&id].amount_from_sum(sum))
                 .collect();
             let cursor = end.after_event(event, Some(party).filter(|_| parties.last() != Some(party)));
-            events.push(Event { party: *party, changes, settlement, cursor });
+            events.push(Event { party: *party, balance_changes: changes, settlement, cursor });
         }
     }
     events
@@ -349,7 +349,7 @@ async fn add_proposal_details(client: &Client, batches: &mut [BatchChanges]) -> 
             SettlementEvent::of(id, log_size, &body).into_iter().filter(|event| event.kind == EventKind::Proposed);
         proposals.extend(events.map(|event| ((id, event.terms), event)));
     }
-    for ChangeEvent { event: end, .. } in closing_events {
+    for BalanceChangeEvent { event: end, .. } in closing_events {
         for origin in &origins[&(end.transaction, end.terms)].1 {
             if let Some(proposed) = proposals.get(&(*origin, end.terms)).filter(|proposed| !proposed.legs.is_empty()) {
                 copy_proposal_details(end, proposed);
@@ -371,6 +371,6 @@ async fn fetch_bodies(
             .await
             .map(|body| Some(id).zip(body))
     };
-    let found: Vec<_> = stream::iter(ids).map(fetch).buffered(LOOKUPS_MAX).try_collect().await?;
+    let found: Vec<_> = stream::iter(ids).map(fetch).buffered(CONCURRENT_LOOKUPS_MAX).try_collect().await?;
     Ok(found.into_iter().flatten().collect())
 }

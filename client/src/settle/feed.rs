@@ -16,7 +16,7 @@ use super::{Cursor, Error, ErrorKind, Ledger};
 /// The maximum number of batches that the feed returns at once. Their assets and proposals are looked up together.
 const BATCHES_PER_READ_MAX: usize = 64;
 
-type BatchChunkStream = BoxStream<'static, Vec<Result<BatchChanges, Problem>>>;
+type BatchChangesStream = BoxStream<'static, Vec<Result<BatchChanges, Problem>>>;
 
 pub(super) struct ChangeFeed {
     pub(super) ledger: Ledger,
@@ -26,7 +26,7 @@ pub(super) struct ChangeFeed {
     /// The cursor after the last batch that the feed returned.
     pub(super) cursor: Option<Cursor>,
     /// The open subscription, which continues at `cursor`. `None` if the feed must subscribe before the next read.
-    subscription: Option<BatchChunkStream>,
+    subscription: Option<BatchChangesStream>,
 }
 
 impl ChangeFeed {
@@ -119,10 +119,10 @@ impl ChangeFeed {
     }
 }
 
-async fn subscribe(ledger: &Ledger, parties: &[Party], after: Option<&Cursor>) -> Result<BatchChunkStream, Error> {
+async fn subscribe(ledger: &Ledger, parties: &[Party], after: Option<&Cursor>) -> Result<BatchChangesStream, Error> {
     let from_batch = match after {
         Some(cursor) => {
-            let skips = is_injected(InjectedBug::CursorSkipsRestOfBatch) && cursor.0.last_event.is_some();
+            let skips = is_injected(InjectedBug::CursorSkipsRestOfBatch) && cursor.0.last_event_position.is_some();
             ledger.check_cursor(cursor).await? + u64::from(skips)
         }
         None => 1,

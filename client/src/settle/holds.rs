@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use ledger::books::hold::{held_payment, hold_marker_leg};
+use ledger::books::hold::{hold_marker_leg, payment_leg_of_hold};
 use ledger::{Contract, EventKind, Leg, Party};
 use proto::convert::Proposal;
 use seams::compiled_once;
 
-use super::proposals::{CreateProposal, map_allocation_expired};
-use super::write::{WriteCall, WriteOperation, parse_reference};
+use super::proposals::{CreateProposalOperation, map_expiry_to_proposal_ended};
+use super::write::{WriteCallContext, WriteOperation, parse_reference};
 use super::{Account, Amount, Error, ErrorKind, Settlement, Transfer};
 use crate::{ReferenceForms, allocations_to_settle};
 
@@ -42,7 +42,7 @@ impl Account {
             return Err(Error::invalid_argument("the hold would expire at once: increase `expires_in`"));
         }
         let legs = vec![amount.to_leg(self.party(), to)?, hold_marker_leg(to)];
-        self.write(reference, CreateProposal { legs, amounts: vec![amount], expires_in }).await
+        self.write(reference, CreateProposalOperation { legs, amounts: vec![amount], expires_in }).await
     }
 
     /// Captures a payment hold, which pays its whole amount to this party. The payer chooses that amount, so check the
@@ -69,26 +69,26 @@ impl Account {
             return Err(Error::invalid_argument("a party cannot capture its own hold: to release it, call `withdraw`"));
         }
         let payer_reference = parse_reference(their_reference.unwrap_or(reference))?;
-        self.write(reference, CaptureHold { payer: from, receiver: self.party(), payer_reference }).await
+        self.write(reference, CaptureHoldOperation { payer: from, receiver: self.party(), payer_reference }).await
     }
 }
 
-struct CaptureHold {
+struct CaptureHoldOperation {
     payer: Party,
     receiver: Party,
     payer_reference: ReferenceForms,
 }
 
-impl CaptureHold {
+impl CaptureHoldOperation {
     fn find_payment_leg(&self, legs: &[Leg]) -> Option<Leg> {
-        held_payment(legs).copied().filter(|leg| (leg.payer, leg.receiver) == (self.payer, self.receiver))
+        payment_leg_of_hold(legs).copied().filter(|leg| (leg.payer, leg.receiver) == (self.payer, self.receiver))
     }
 }
 
-impl WriteOperation for CaptureHold {
+impl WriteOperation for CaptureHoldOperation {
     type Output = Settlement;
 
-    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
         let (account, reference) = (&call.account, call.reference()?);
         let Proposal { terms, mut allocations } =
             account.fetch_funded_proposal(self.payer, &self.payer_reference, None).await?;
@@ -107,11 +107,11 @@ impl WriteOperation for CaptureHold {
         });
         Ok(Settlement {
             terms: Some(terms.id()),
-            ..call.build_settlement(submission.await.map_err(map_allocation_expired)?, vec![transfer])
+            ..call.build_settlement(submission.await.map_err(map_expiry_to_proposal_ended)?, vec![transfer])
         })
     }
 
-    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
+    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
         call.find_original_acceptance(self.payer, &self.payer_reference, |event| {
             event.kind == EventKind::Settled && self.find_payment_leg(&event.legs).is_some()
         })

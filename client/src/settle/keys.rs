@@ -94,7 +94,7 @@ impl Ledger {
                 self.account_with_keys(key.party(), vec![Arc::new(key)]).await?
             }
         };
-        account.state.source_path.get_or_init(|| path);
+        account.state.party_or_key_file_path.get_or_init(|| path);
         Ok(account)
     }
 
@@ -112,7 +112,10 @@ impl Ledger {
     /// connection has seen.
     #[compiled_once]
     pub async fn policy(&self, party: Party) -> Result<PolicyStatus, Error> {
-        self.read(self.0.timeout, || async { Ok(self.client().policy(&party, Consistency::Linearizable).await?) }).await
+        self.read_with_retries(self.0.timeout, || async {
+            Ok(self.client().policy(&party, Consistency::Linearizable).await?)
+        })
+        .await
     }
 
     /// Submits a signed policy change, and returns the party's current policy. The call is safe to repeat. See
@@ -193,7 +196,7 @@ impl Account {
     /// [`Ledger::change_policy`] is also possible.
     #[compiled_once]
     pub async fn rotate_key(&self, old: PublicKey, new: Arc<dyn KeySigner>) -> Result<Rotation, Error> {
-        if self.state.source_path.get().is_some() {
+        if self.state.party_or_key_file_path.get().is_some() {
             return Err(Error::invalid_argument(
                 "the account's file would not list the new key: use `rotate_key_in_file`",
             ));
@@ -223,7 +226,7 @@ impl Account {
     #[compiled_once]
     pub async fn rotate_key_in_file(&self, old: PublicKey, new: KeySource) -> Result<Rotation, Error> {
         let no_file = || Error::invalid_argument("the account was not opened from a file: use `rotate_key`");
-        let (path, source) = (self.state.source_path.get().ok_or_else(no_file)?, new.clone());
+        let (path, source) = (self.state.party_or_key_file_path.get().ok_or_else(no_file)?, new.clone());
         let owned_path = path.clone();
         let (key, file) = run_blocking(move || Ok((source.open()?, PartyFile::open(&owned_path)?))).await?;
         let public_key = key.public_key();
@@ -364,7 +367,7 @@ impl Account {
     /// If the cluster is unavailable.
     #[compiled_once]
     pub async fn funded_proposals(&self) -> Result<Vec<Settlement>, Error> {
-        self.ledger().read(self.timeout, || self.list_funded_proposals()).await
+        self.ledger().read_with_retries(self.timeout, || self.list_funded_proposals()).await
     }
 
     async fn sign_with_key(&self, change: &mut SignedPolicyChange, key: &dyn KeySigner) -> Result<(), Error> {
@@ -406,7 +409,7 @@ impl Account {
         if old != self.party().into() || !signer.key_signers().iter().any(|key| key.public_key() == old) {
             return Ok((change, None));
         }
-        match self.client().marker_secret(signer).await {
+        match self.client().derive_stop_marker_secret(signer).await {
             Err(problem) if status.id().is_none() => Err(problem.into()),
             // If the party has a signing policy, tolerate a failure to derive the secret, because the founding key may
             // be broken.

@@ -7,7 +7,7 @@ use ledger::{AssetDescription, AssetType, EventKind, Leg, Limits, Party, Terms};
 use proto::convert::Proposal;
 use seams::compiled_once;
 
-use super::write::{CommittedTransaction, WriteCall, WriteOperation};
+use super::write::{CommittedTransaction, WriteCallContext, WriteOperation};
 use super::{Account, Amount, Asset, Error, ErrorKind, Kind, Settlement, Transfer};
 use crate::connection::idempotency::matches_kind_and_legs;
 use crate::funding::legs::required_funds;
@@ -29,16 +29,19 @@ impl Account {
     /// Code 400 if the funds are insufficient, or 401 if open proposals lock them. Funds that arrive during the call may not count.
     #[compiled_once]
     pub async fn pay(&self, reference: &str, to: Party, amount: Amount) -> Result<Settlement, Error> {
-        let payment = Payment { kind: EventKind::Paid, leg: amount.to_leg(self.party(), to)?, amount };
-        let (call, add_reference) = (self.new_call(reference)?, |error: Error| error.with_reference(reference));
-        let (mut slot, mut failure) = (call.join_queue(), None);
+        let payment = PaymentOperation { kind: EventKind::Paid, leg: amount.to_leg(self.party(), to)?, amount };
+        let (call, add_reference) =
+            (self.new_write_context(reference)?, |error: Error| error.with_reference(reference));
+        let (mut slot, mut failure) = (call.join_reference_queue(), None);
         // Make the first attempt without spawning a task, which would cost as much CPU time as funding the payment. The
         // strategy completes the attempt even if the caller stops polling, so a task is needed only after a failure.
         if !call.needs_duplicate_check().map_err(add_reference)? && !slot.0.must_wait() {
             let pending = call.enqueue(payment.to_request(), Some(Box::new(slot))).map_err(add_reference)?;
             match self.wait_for_background_work(pending, call.deadline).await.map_err(add_reference)? {
                 Ok(settled) => return Ok(payment.to_settlement(&call, settled.into())),
-                Err(fault) => (slot, failure) = (call.join_queue(), Some(payment.amount.asset().payment_error(fault))),
+                Err(fault) => {
+                    (slot, failure) = (call.join_reference_queue(), Some(payment.amount.asset().payment_error(fault)))
+                }
             }
         }
         Box::pin(call.spawn_and_wait(payment, slot, failure)).await.map_err(add_reference)
@@ -72,7 +75,7 @@ impl Account {
         }
         let legs = payments.iter().map(|(to, amount)| amount.to_leg(self.party(), *to)).collect::<Result<_, _>>()?;
         let assets = payments.iter().map(|(_, amount)| (amount.asset().id(), amount.asset().clone())).collect();
-        self.write(reference, AtomicPayments { legs, assets }).await
+        self.write(reference, AtomicPaymentsOperation { legs, assets_by_type: assets }).await
     }
 
     /// Creates new units of this party's own asset, and pays them to `to`.
@@ -94,7 +97,7 @@ impl Account {
                 leg.asset
             )));
         }
-        self.write(reference, Payment { kind: EventKind::Issued, leg, amount }).await
+        self.write(reference, PaymentOperation { kind: EventKind::Issued, leg, amount }).await
     }
 
     /// Permanently sets the name and decimals of an asset that this party issues. The symbol acts as the idempotency
@@ -120,26 +123,26 @@ impl Account {
     }
 }
 
-struct Payment {
+struct PaymentOperation {
     kind: EventKind,
     leg: Leg,
     amount: Amount,
 }
 
-impl Payment {
+impl PaymentOperation {
     fn to_request(&self) -> Request {
         Request::Settle(Proposal { terms: Terms { legs: vec![self.leg], nonce: 0 }, allocations: Vec::new() })
     }
 
-    fn to_settlement(&self, call: &WriteCall, committed: CommittedTransaction) -> Settlement {
+    fn to_settlement(&self, call: &WriteCallContext, committed: CommittedTransaction) -> Settlement {
         call.build_settlement(committed, vec![Transfer::new(&self.leg, self.amount.asset())]).with_event_kind(self.kind)
     }
 }
 
-impl WriteOperation for Payment {
+impl WriteOperation for PaymentOperation {
     type Output = Settlement;
 
-    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
         let (leg, asset) = (&self.leg, self.amount.asset());
         let committed_transaction = if self.kind == EventKind::Issued {
             let reference = call.reference()?;
@@ -153,7 +156,7 @@ impl WriteOperation for Payment {
         Ok(self.to_settlement(call, committed_transaction))
     }
 
-    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
+    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
         match call
             .find_original_settlement(call.reference_status().await?, |event| {
                 matches_kind_and_legs(event, self.kind, &[self.leg])
@@ -167,12 +170,12 @@ impl WriteOperation for Payment {
 }
 
 /// The operation that implements `pay_many`: several payments that settle atomically as the legs of one set of terms.
-struct AtomicPayments {
+struct AtomicPaymentsOperation {
     legs: Vec<Leg>,
-    assets: BTreeMap<AssetType, Asset>,
+    assets_by_type: BTreeMap<AssetType, Asset>,
 }
 
-impl AtomicPayments {
+impl AtomicPaymentsOperation {
     /// Converts a failure to an [`Error`]. A `Shortage` does not name its asset, so the asset is inferred from the
     /// required amount if that is unambiguous.
     fn payment_error(&self, terms: &Terms, fault: Unsettled) -> Error {
@@ -183,27 +186,27 @@ impl AtomicPayments {
             let mut needs = required_funds(terms, &Vec::from_iter((0..).take(self.legs.len()))).unwrap_or_default();
             needs.retain(|(_, needed)| *needed == required);
             if let [(asset, _)] = needs[..] {
-                return self.assets[&asset].payment_error(fault);
+                return self.assets_by_type[&asset].payment_error(fault);
             }
         }
         Error::from_unsettled(fault)
     }
 }
 
-impl WriteOperation for AtomicPayments {
+impl WriteOperation for AtomicPaymentsOperation {
     type Output = Settlement;
 
-    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
         let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain());
         let request = Request::Settle(Proposal { terms: terms.clone(), allocations: Vec::new() });
         let settled = call.enqueue(request, None)?.await.map_err(|fault| self.payment_error(&terms, fault))?;
         Ok(Settlement {
             terms: Some(terms.id()),
-            ..call.build_settlement(settled.into(), Transfer::from_legs(&self.legs, &self.assets))
+            ..call.build_settlement(settled.into(), Transfer::from_legs(&self.legs, &self.assets_by_type))
         })
     }
 
-    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
+    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
         call.find_original_settlement(call.reference_status().await?, |event| {
             matches_kind_and_legs(event, EventKind::Settled, &self.legs)
         })
@@ -216,16 +219,16 @@ impl WriteOperation for AssetDescription {
 
     // Always check first whether the asset is already defined. After references are pruned, the ledger would commit a
     // second definition but ignore it.
-    fn needs_duplicate_check(&self, _call: &WriteCall, _is_recent_reference: bool) -> bool {
+    fn needs_duplicate_check(&self, _call: &WriteCallContext, _is_recent_reference: bool) -> bool {
         true
     }
 
-    async fn attempt(&self, call: &WriteCall) -> Result<Asset, Error> {
+    async fn attempt(&self, call: &WriteCallContext) -> Result<Asset, Error> {
         call.build_and_submit(|transaction| _ = transaction.describe(self.clone())).await?;
         Ok(Asset::new(self.asset, Some(self.clone())))
     }
 
-    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Asset>, Error> {
+    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Asset>, Error> {
         let asset = call.account.ledger().find_asset(self.asset).await?;
         let Some((name, decimals)) = asset.name().zip(asset.decimals()) else { return Ok(None) };
         if (name, decimals) == (self.name.as_str(), self.decimals) {

@@ -128,7 +128,7 @@ impl Account {
             }
             Err(unused_reference_error())
         };
-        self.ledger().read(self.timeout, read).await.map_err(|error| error.with_reference(reference))
+        self.ledger().read_with_retries(self.timeout, read).await.map_err(|error| error.with_reference(reference))
     }
 }
 
@@ -154,13 +154,13 @@ impl Ledger {
         let locate = || async {
             Ok(self.client().transaction(&settlement.transaction, Consistency::Linearizable, false).await?)
         };
-        let Some((_, batch)) = self.read(limit, locate).await?.sequenced else {
+        let Some((_, batch)) = self.read_with_retries(limit, locate).await?.sequenced else {
             let message =
                 "the ledger does not have the transaction: it was pruned, or lost in a restore. Look up the reference";
             return Err(Error::from_problem_kind(ErrorKind::Pruned, ProblemKind::PositionUnavailable, message));
         };
         let poll_until_attested = async {
-            while !self.read(limit, || self.is_attested(batch)).await? {
+            while !self.read_with_retries(limit, || self.is_attested(batch)).await? {
                 sleep(next_pause()).await;
             }
             Ok(())

@@ -8,11 +8,11 @@ use ledger::{Contract, EventKind, Leg, Party, Rejection, SettlementEvent, Terms,
 use proto::convert::{Consistency, Proposal, TermsStatus};
 use seams::compiled_once;
 
-use super::trade::TradeSide;
-use super::write::{WriteCall, WriteOperation};
+use super::trade::ValidatedTrade;
+use super::write::{WriteCallContext, WriteOperation};
 use super::{Account, Amount, Error, ErrorKind, Settlement, State, Trade, Transfer, to_millis};
 use crate::connection::idempotency::{have_same_legs, matches_kind_and_legs};
-use crate::funding::legs::refundable_prefix;
+use crate::funding::legs::allocations_fitting_one_refund;
 use crate::funding::strategy::Request;
 use crate::{ReferenceForms, quoted_text};
 
@@ -34,11 +34,14 @@ impl Account {
     #[compiled_once]
     pub async fn propose(&self, reference: &str, trade: &Trade) -> Result<Settlement, Error> {
         let (legs, amounts) = (
-            trade.to_trade_side(self.party(), reference)?.legs,
+            trade.validate_for_party(self.party(), reference)?.legs,
             vec![trade.amount_to_deliver.clone(), trade.amount_to_receive.clone()],
         );
-        self.write(reference, CreateProposal { legs, amounts, expires_in: trade.expires_in.unwrap_or(DEFAULT_EXPIRY) })
-            .await
+        self.write(
+            reference,
+            CreateProposalOperation { legs, amounts, expires_in: trade.expires_in.unwrap_or(DEFAULT_EXPIRY) },
+        )
+        .await
     }
 
     /// Accepts the counterparty's proposal, which settles the trade. The proposal must have the same reference, unless you set
@@ -57,7 +60,7 @@ impl Account {
     /// accepted under another reference. Any error of [`Self::pay`] is also possible.
     #[compiled_once]
     pub async fn accept(&self, reference: &str, trade: &Trade) -> Result<Settlement, Error> {
-        self.write(reference, AcceptProposal(trade.to_trade_side(self.party(), reference)?)).await
+        self.write(reference, AcceptProposalOperation(trade.validate_for_party(self.party(), reference)?)).await
     }
 
     /// Rejects a proposal, named by the proposer's reference or its terms id, and unlocks the proposer's funds. If the proposal
@@ -74,7 +77,7 @@ impl Account {
     /// Code 420 if the proposal does not exist, or 213 if it has settled.
     #[compiled_once]
     pub async fn reject(&self, their_reference: &str, proposer: Party) -> Result<Settlement, Error> {
-        self.write(their_reference, CancelProposal { proposer }).await
+        self.write(their_reference, CancelProposalOperation { proposer }).await
     }
 
     /// Withdraws this party's proposal and unlocks its funds. If the proposal has already ended without settling, returns that
@@ -91,7 +94,7 @@ impl Account {
     /// Fails for the same reasons as [`Self::reject`].
     #[compiled_once]
     pub async fn withdraw(&self, reference: &str) -> Result<Settlement, Error> {
-        self.write(reference, CancelProposal { proposer: self.party() }).await
+        self.write(reference, CancelProposalOperation { proposer: self.party() }).await
     }
 
     /// Resolves a proposer's reference to a terms id. If the reference is unused, it is parsed as a terms id instead.
@@ -148,22 +151,22 @@ fn proposal_ended_error(reason: &str) -> Error {
 }
 
 /// Maps rejection 204, `AllocationExpired`, to error 422, `ProposalEnded`. Other errors are unchanged.
-pub(super) fn map_allocation_expired(error: Error) -> Error {
+pub(super) fn map_expiry_to_proposal_ended(error: Error) -> Error {
     if error.code() == 204 { proposal_ended_error("has expired") } else { error }
 }
 
 /// The operation that creates a proposal or a payment hold. It allocates funds to the first leg, which the caller pays.
-pub(super) struct CreateProposal {
+pub(super) struct CreateProposalOperation {
     pub(super) legs: Vec<Leg>,
     /// The amount of each leg, excluding the placeholder second leg of a payment hold.
     pub(super) amounts: Vec<Amount>,
     pub(super) expires_in: Duration,
 }
 
-impl WriteOperation for CreateProposal {
+impl WriteOperation for CreateProposalOperation {
     type Output = Settlement;
 
-    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
         let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain());
         let (id, expires_at) = (terms.id(), call.account.client().now().plus_millis(to_millis(self.expires_in)));
         let committed_transaction =
@@ -178,7 +181,7 @@ impl WriteOperation for CreateProposal {
         })
     }
 
-    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
+    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
         // Compare only the legs and not the event kind, because a desk may have settled the same trade without a
         // proposal.
         call.find_original_settlement(call.reference_status().await?, |event| have_same_legs(&event.legs, &self.legs))
@@ -186,13 +189,14 @@ impl WriteOperation for CreateProposal {
     }
 }
 
-struct AcceptProposal(TradeSide);
+struct AcceptProposalOperation(ValidatedTrade);
 
-impl WriteOperation for AcceptProposal {
+impl WriteOperation for AcceptProposalOperation {
     type Output = Settlement;
 
-    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
-        let (account, TradeSide { trade, legs, counterparty_reference: proposer_reference }) = (&call.account, &self.0);
+    async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
+        let (account, ValidatedTrade { trade, legs, counterparty_reference: proposer_reference }) =
+            (&call.account, &self.0);
         let expected_terms = Terms::referenced(vec![legs[1], legs[0]], &trade.counterparty, proposer_reference.plain());
         let proposal =
             account.fetch_funded_proposal(trade.counterparty, proposer_reference, Some(expected_terms.id())).await?;
@@ -212,12 +216,12 @@ impl WriteOperation for AcceptProposal {
         let committed_transaction = call
             .fund_and_submit(Request::Settle(proposal), trade.amount_to_deliver.asset())
             .await
-            .map_err(map_allocation_expired)?;
+            .map_err(map_expiry_to_proposal_ended)?;
         Ok(self.0.to_settlement(call, committed_transaction, &terms))
     }
 
-    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
-        let TradeSide { trade, legs, counterparty_reference: proposer_reference } = &self.0;
+    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
+        let ValidatedTrade { trade, legs, counterparty_reference: proposer_reference } = &self.0;
         call.find_original_acceptance(trade.counterparty, proposer_reference, |event| {
             matches_kind_and_legs(event, EventKind::Settled, legs)
         })
@@ -225,7 +229,7 @@ impl WriteOperation for AcceptProposal {
     }
 }
 
-impl WriteCall {
+impl WriteCallContext {
     /// Returns the original settlement of a repeated acceptance, like [`Self::find_original_settlement`], and also
     /// checks that it settled the proposal that `proposer_reference` identifies.
     pub(super) async fn find_original_acceptance(
@@ -251,18 +255,18 @@ impl WriteCall {
 }
 
 /// The operation that rejects or withdraws a proposal, which is identified by the proposer's reference.
-struct CancelProposal {
+struct CancelProposalOperation {
     proposer: Party,
 }
 
-impl WriteOperation for CancelProposal {
+impl WriteOperation for CancelProposalOperation {
     type Output = Settlement;
 
-    fn needs_duplicate_check(&self, _call: &WriteCall, _is_recent_reference: bool) -> bool {
+    fn needs_duplicate_check(&self, _call: &WriteCallContext, _is_recent_reference: bool) -> bool {
         true
     }
 
-    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
         let (account, party) = (&call.account, call.account.party());
         let Proposal { terms, allocations } =
             account.fetch_funded_proposal(self.proposer, &call.reference_forms, None).await?;
@@ -273,7 +277,7 @@ impl WriteOperation for CancelProposal {
         let should_withdraw = self.proposer == party && allocations.iter().all(is_own);
         let mut remaining = allocations.as_slice();
         while !remaining.is_empty() {
-            let chunk = refundable_prefix(remaining);
+            let chunk = allocations_fitting_one_refund(remaining);
             let submission = call.build_and_submit(|transaction| match should_withdraw {
                 true => chunk.iter().for_each(|allocation| _ = transaction.withdraw(allocation)),
                 false => _ = transaction.reject(&terms, chunk, party),
@@ -283,19 +287,21 @@ impl WriteOperation for CancelProposal {
             })?;
             remaining = &remaining[chunk.len()..];
         }
-        let settlement = self.find_existing(call).await.map_err(Error::unknown_if_unavailable)?;
+        let settlement = self.find_existing_result(call).await.map_err(Error::map_unavailable_to_outcome_unknown)?;
         let settlement = settlement
             .ok_or_else(|| Error::outcome_unknown("further funds were locked to the proposal").with_transient(true))?;
-        Ok(Settlement { is_repeat: false, ..settlement })
+        Ok(Settlement { is_repeated_request: false, ..settlement })
     }
 
-    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
+    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
         let (account, client) = (&call.account, call.account.client());
         let status = account.reference_status(self.proposer, &call.reference_forms).await?;
         let found = match (&status.found, call.reference_forms.plain().as_str().parse()) {
             (Some((event, _)), _) if !event.parties().any(|party| party == account.party()) => None,
             (None, Ok(terms)) => {
-                account.final_state_of(terms, client.terms_status(&terms, Consistency::Linearizable).await?).await?
+                account
+                    .final_settlement_of_terms(terms, client.terms_status(&terms, Consistency::Linearizable).await?)
+                    .await?
             }
             (Some(_), _) | (None, Err(_)) => account.settlement_from_status(status).await?,
         };
@@ -304,7 +310,7 @@ impl WriteOperation for CancelProposal {
                 Err(Error::from_rejection(&Rejection::TermsSettled { terms, winner }))
             }
             Some(Settlement { state: State::Proposed | State::Settled, .. }) | None => Ok(None),
-            Some(settlement) => Ok(Some(Settlement { is_repeat: true, ..settlement })),
+            Some(settlement) => Ok(Some(Settlement { is_repeated_request: true, ..settlement })),
         }
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::settlement::{assets_of, copy_proposal_details};
 use super::write::parse_reference;
-use super::{Account, Error, LOOKUPS_MAX, Settlement, State, Transfer};
+use super::{Account, CONCURRENT_LOOKUPS_MAX, Error, Settlement, State, Transfer};
 use crate::{Client, ReferenceForms, idempotency};
 
 /// Returns a generator of polling intervals, which grow exponentially from about one commit's latency to 500 ms.
@@ -44,7 +44,7 @@ impl Account {
     #[compiled_once]
     pub async fn lookup(&self, reference: &str) -> Result<Option<Settlement>, Error> {
         let forms = parse_reference(reference)?;
-        self.ledger().read(self.timeout, || self.find_settlement(&forms)).await
+        self.ledger().read_with_retries(self.timeout, || self.find_settlement(&forms)).await
     }
 
     /// Looks up a settlement like [`Self::lookup`], but by the reference of the counterparty `payer`. Returns `None`
@@ -64,7 +64,7 @@ impl Account {
     pub async fn lookup_from(&self, reference: &str, payer: Party) -> Result<Option<Settlement>, Error> {
         let forms = parse_reference(reference)?;
         let read = || async { self.settlement_from_status(self.reference_status(payer, &forms).await?).await };
-        Ok(self.ledger().read(self.timeout, read).await?.filter(|found| found.involves(self.party())))
+        Ok(self.ledger().read_with_retries(self.timeout, read).await?.filter(|found| found.involves(self.party())))
     }
 
     /// Waits until this party's proposal has ended, or its countersigned swap has settled. Check the result's
@@ -86,7 +86,9 @@ impl Account {
         let (forms, mut next_pause) = (parse_reference(reference)?, poll_intervals());
         let poll_until_final = async {
             loop {
-                if let Some(ended) = self.ledger().read(self.timeout, || self.find_final_settlement(&forms)).await? {
+                if let Some(ended) =
+                    self.ledger().read_with_retries(self.timeout, || self.find_final_settlement(&forms)).await?
+                {
                     return Ok(ended);
                 }
                 sleep(next_pause()).await;
@@ -101,7 +103,7 @@ impl Account {
         timeout(self.timeout, poll_until_final)
             .await
             .unwrap_or_else(timed_out)
-            .map_err(|error| error.unknown_if_unavailable().with_reference(reference))
+            .map_err(|error| error.map_unavailable_to_outcome_unknown().with_reference(reference))
     }
 
     /// Returns the unexpired proposals that this party has made or received.
@@ -117,7 +119,7 @@ impl Account {
     /// If the cluster is unavailable.
     #[compiled_once]
     pub async fn proposals(&self) -> Result<Vec<Settlement>, Error> {
-        self.ledger().read(self.timeout, || self.list_proposals()).await
+        self.ledger().read_with_retries(self.timeout, || self.list_proposals()).await
     }
 
     async fn find_settlement(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
@@ -143,7 +145,7 @@ impl Account {
         // Check for swap failure and expiry before the lookup. In the opposite order, a settlement that commits in
         // between would be reported as failed.
         let failure = self.state.swaps.lock().find_failure(forms.plain());
-        let elapsed_not_after = self.elapsed_deadline().await?;
+        let elapsed_not_after = self.deadline_if_passed().await?;
         match (self.find_settlement(forms).await?, elapsed_not_after, failure) {
             (None, Some(time), _) => Err(self.deadline_passed_error(time).await),
             (None, None, Some(failure)) => Err(failure),
@@ -176,7 +178,7 @@ impl Account {
             !proposal.allocations.is_empty()
         });
         let now = if has_expired { expires_at.max(current.head.log_time) } else { current.head.log_time };
-        if let Some(end) = self.final_state_of(terms, current.terms_status(now)).await? {
+        if let Some(end) = self.final_settlement_of_terms(terms, current.terms_status(now)).await? {
             (found.state, found.transaction, found.batch, found.time) =
                 (end.state, end.transaction, end.batch, end.time);
         } else if current.proposals.first().and_then(latest_expiry).unwrap_or(expires_at) <= now {
@@ -188,7 +190,7 @@ impl Account {
 
     /// Returns the final state of terms that a transaction has settled or refunded, or `None` if there is no such
     /// transaction. The result has no transfers.
-    pub(super) async fn final_state_of(
+    pub(super) async fn final_settlement_of_terms(
         &self,
         terms: TermsId,
         status: TermsStatus,
@@ -265,7 +267,7 @@ impl Account {
                 }))
             };
             let page_settlements: Vec<_> =
-                stream::iter(page.proposals).map(describe).buffered(LOOKUPS_MAX).try_collect().await?;
+                stream::iter(page.proposals).map(describe).buffered(CONCURRENT_LOOKUPS_MAX).try_collect().await?;
             settlements.extend(page_settlements.into_iter().flatten());
             after = page.next;
             if after.is_none() {

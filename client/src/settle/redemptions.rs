@@ -6,7 +6,7 @@ use proto::convert::Consistency;
 use seams::compiled_once;
 
 use super::reads::fetch_body;
-use super::write::{WriteCall, WriteOperation};
+use super::write::{WriteCallContext, WriteOperation};
 use super::{Account, Amount, Asset, Error, Kind, Settlement, Transfer};
 use crate::connection::idempotency::matches_kind_and_legs;
 use crate::transaction::builder::chain_atomically;
@@ -33,7 +33,7 @@ impl Account {
                 leg.asset
             )));
         }
-        self.write(reference, Redemption { leg, asset: amount.asset().clone() }).await
+        self.write(reference, RedemptionOperation { leg, asset: amount.asset().clone() }).await
     }
 
     /// Determines whether an issuer's payment to itself is a redemption. Only the transaction body shows this, so a
@@ -47,16 +47,16 @@ impl Account {
     }
 }
 
-struct Redemption {
+struct RedemptionOperation {
     leg: Leg,
     asset: Asset,
 }
 
-impl WriteOperation for Redemption {
+impl WriteOperation for RedemptionOperation {
     type Output = Settlement;
 
-    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
-        let (Leg { payer: issuer, asset, quantity, .. }, strategy) = (self.leg, call.account.strategy()?);
+    async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
+        let (Leg { payer: issuer, asset, quantity, .. }, strategy) = (self.leg, call.account.funding_strategy()?);
         let reservation =
             strategy.reserve_for_payment(self.leg).await.map_err(|fault| self.asset.payment_error(fault))?;
         let mut redemption = call.begin_transaction().await?;
@@ -68,13 +68,13 @@ impl WriteOperation for Redemption {
             .map_err(Error::from_unsettled)?;
         let payment = group[0].body().clone();
         let outcome = call.submit(group).await?;
-        reservation.conclude_atomic_pair(&strategy, &payment, outcome.clone()).await;
+        reservation.finish_with_atomic_group_outcome(&strategy, &payment, outcome.clone()).await;
         let settlement =
             call.build_settlement(call.require_committed(outcome)?, vec![Transfer::new(&self.leg, &self.asset)]);
         Ok(Settlement { kind: Kind::Redemption, transaction: payment.id(), ..settlement })
     }
 
-    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
+    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
         match call
             .find_original_settlement(call.reference_status().await?, |event| {
                 matches_kind_and_legs(event, EventKind::Paid, &[self.leg])

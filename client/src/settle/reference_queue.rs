@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 /// The minimum number of recently used references that an account retains. The value covers all writes during a swap
 /// offer's validity period at the peak write rate.
-const RECENT_REFERENCES_MIN: usize = 100_000;
+const RETAINED_REFERENCES_MIN: usize = 100_000;
 
 #[derive(Clone, Default)]
 pub(super) struct ReferenceQueues(Arc<Mutex<QueueState>>);
@@ -35,7 +35,7 @@ pub(super) struct QueueSlot {
     reference_queues: ReferenceQueues,
     reference_hash: u64,
     /// Whether a recent write of this account used the same reference.
-    pub(super) is_recent_reference: bool,
+    pub(super) is_reference_recently_used: bool,
     start_signal: Option<oneshot::Receiver<()>>,
 }
 
@@ -43,7 +43,7 @@ impl ReferenceQueues {
     pub(super) fn join(&self, reference: &SettlementReference) -> QueueSlot {
         let reference_hash = FixedState::default().hash_one(reference);
         let QueueState { queues_by_reference: queues, recent_references, older_references } = &mut *self.0.lock();
-        if recent_references.len() >= RECENT_REFERENCES_MIN {
+        if recent_references.len() >= RETAINED_REFERENCES_MIN {
             std::mem::swap(recent_references, older_references);
             recent_references.clear();
         }
@@ -60,7 +60,12 @@ impl ReferenceQueues {
                 Some(start_signal)
             }
         };
-        QueueSlot { reference_queues: self.clone(), reference_hash, is_recent_reference, start_signal }
+        QueueSlot {
+            reference_queues: self.clone(),
+            reference_hash,
+            is_reference_recently_used: is_recent_reference,
+            start_signal,
+        }
     }
 }
 

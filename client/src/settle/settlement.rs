@@ -24,7 +24,7 @@ pub struct Settlement {
     pub(super) transfers: Vec<Transfer>,
     pub(super) references: Vec<(Party, SettlementReference)>,
     pub(super) expires_at: Option<LogTime>,
-    pub(super) is_repeat: bool,
+    pub(super) is_repeated_request: bool,
 }
 
 /// The type of a settlement, such as a payment or a trade.
@@ -214,7 +214,7 @@ impl Settlement {
     /// ```
     #[must_use]
     pub const fn is_repeat(&self) -> bool {
-        self.is_repeat
+        self.is_repeated_request
     }
 
     pub(super) fn new(state: State, transaction: TransactionId, transfers: Vec<Transfer>) -> Self {
@@ -233,7 +233,7 @@ impl Settlement {
             transfers,
             references: Vec::new(),
             expires_at: None,
-            is_repeat: false,
+            is_repeated_request: false,
         }
     }
 

@@ -10,8 +10,8 @@ use ledger::{EventKind, LogTime, Note, SettlementReference, TransactionId};
 use seams::compiled_once;
 use tokio::time::sleep;
 
-use super::trade::TradeSide;
-use super::write::{CommittedTransaction, WriteCall, WriteOperation};
+use super::trade::ValidatedTrade;
+use super::write::{CommittedTransaction, WriteCallContext, WriteOperation};
 use super::{Account, Error, ErrorKind, Settlement, Trade, to_millis};
 use crate::connection::idempotency::{have_same_legs, matches_kind_and_legs};
 use crate::funding::strategy::{OpenOffer, SwapOptions, Swapper};
@@ -34,7 +34,7 @@ pub enum SwapStep {
 /// The swaps for which an account has reserved funds.
 #[derive(Default)]
 pub(super) struct OpenSwaps {
-    offers: BTreeMap<SettlementReference, OpenOffer>,
+    offers_by_reference: BTreeMap<SettlementReference, OpenOffer>,
     /// The swaps that this account has countersigned. A reference can have several, because a counterparty may renew
     /// its offer while an earlier countersignature is still valid.
     countersigned_swaps: BTreeMap<SettlementReference, BTreeMap<TransactionId, CountersignedSwap>>,
@@ -80,7 +80,7 @@ impl Account {
     /// Fails for the same reasons as [`Self::pay`].
     #[compiled_once]
     pub async fn offer(&self, reference: &str, trade: &Trade) -> Result<SwapStep, Error> {
-        self.write(reference, MakeOffer(trade.to_trade_side(self.party(), reference)?)).await
+        self.write(reference, MakeOfferOperation(trade.validate_for_party(self.party(), reference)?)).await
     }
 
     /// Checks an offer against the trade, signs it, and returns the acceptance for [`Self::complete`]. The counterparty can then
@@ -102,7 +102,8 @@ impl Account {
     #[compiled_once]
     pub async fn countersign(&self, reference: &str, trade: &Trade, offer: &[u8]) -> Result<SwapStep, Error> {
         let offer = SwapOffer::decode(offer).map_err(Error::from_swap_fault)?;
-        self.write(reference, CountersignOffer(trade.to_trade_side(self.party(), reference)?, offer)).await
+        self.write(reference, CountersignOfferOperation(trade.validate_for_party(self.party(), reference)?, offer))
+            .await
     }
 
     /// Checks the acceptance against the trade, adds the last signature and settles the swap. This also works after a restart,
@@ -125,17 +126,18 @@ impl Account {
     #[compiled_once]
     pub async fn complete(&self, reference: &str, trade: &Trade, acceptance: &[u8]) -> Result<Settlement, Error> {
         let acceptance = SwapAcceptance::decode(acceptance).map_err(Error::from_swap_fault)?;
-        self.write(reference, CompleteSwap(trade.to_trade_side(self.party(), reference)?, acceptance)).await
+        self.write(reference, CompleteSwapOperation(trade.validate_for_party(self.party(), reference)?, acceptance))
+            .await
     }
 }
 
-impl TradeSide {
-    fn swapper_and_options(&self, call: &WriteCall) -> Result<(Arc<Swapper>, SwapOptions), Error> {
+impl ValidatedTrade {
+    fn swapper_and_options(&self, call: &WriteCallContext) -> Result<(Arc<Swapper>, SwapOptions), Error> {
         let mut options = SwapOptions::default().with_reference(call.reference()?);
         options.validity = self.trade.expires_in.unwrap_or(options.validity);
         options.not_after = call.account.not_after;
         options.caller_handles_key_rotation = true;
-        Ok((call.account.strategy()?, options))
+        Ok((call.account.funding_strategy()?, options))
     }
 
     fn swap_error(&self, fault: SwapFault) -> Error {
@@ -147,10 +149,10 @@ impl TradeSide {
     }
 
     /// Looks up the swap that this account offered, and returns its settlement if it has settled.
-    async fn find_settled_offer(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
+    async fn find_settled_offer(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
         let status = call.reference_status().await?;
         if status.found.is_some() {
-            call.account.state.swaps.lock().offers.remove(call.reference_forms.plain());
+            call.account.state.swaps.lock().offers_by_reference.remove(call.reference_forms.plain());
         }
         // Also match an accepted proposal, because the same trade may have settled that way instead of as a swap.
         let was_accepted = status.ended.as_ref().is_some_and(|(end, _)| end.kind == EventKind::Settled);
@@ -185,19 +187,19 @@ fn check_expiry_within_limit(limit: Option<LogTime>, valid_until: LogTime) -> Re
     }
 }
 
-struct MakeOffer(TradeSide);
+struct MakeOfferOperation(ValidatedTrade);
 
-impl WriteOperation for MakeOffer {
+impl WriteOperation for MakeOfferOperation {
     type Output = SwapStep;
 
-    fn needs_duplicate_check(&self, _call: &WriteCall, _is_recent_reference: bool) -> bool {
+    fn needs_duplicate_check(&self, _call: &WriteCallContext, _is_recent_reference: bool) -> bool {
         true
     }
 
-    async fn attempt(&self, call: &WriteCall) -> Result<SwapStep, Error> {
-        let (swaps, terms) = (&call.account.state.swaps, self.0.terms(call));
+    async fn attempt(&self, call: &WriteCallContext) -> Result<SwapStep, Error> {
+        let (swaps, terms) = (&call.account.state.swaps, self.0.build_terms(call));
         {
-            let (offers, now) = (&mut swaps.lock().offers, call.account.client().now());
+            let (offers, now) = (&mut swaps.lock().offers_by_reference, call.account.client().now());
             offers.retain(|_, open_offer| open_offer.offer().valid_until() > now);
             if let Some(offer) = offers.get(call.reference_forms.plain()).map(OpenOffer::offer) {
                 return (*offer.terms() == terms)
@@ -208,29 +210,29 @@ impl WriteOperation for MakeOffer {
         let (swapper, options) = self.0.swapper_and_options(call)?;
         let open_offer = swapper.offer(terms, &options).await.map_err(|fault| self.0.swap_error(fault))?;
         let message = open_offer.offer().encode();
-        swaps.lock().offers.insert(call.reference_forms.plain().clone(), open_offer);
+        swaps.lock().offers_by_reference.insert(call.reference_forms.plain().clone(), open_offer);
         Ok(SwapStep::Send(message))
     }
 
-    async fn find_existing(&self, call: &WriteCall) -> Result<Option<SwapStep>, Error> {
+    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<SwapStep>, Error> {
         Ok(self.0.find_settled_offer(call).await?.map(SwapStep::Settled))
     }
 }
 
-struct CountersignOffer(TradeSide, SwapOffer);
+struct CountersignOfferOperation(ValidatedTrade, SwapOffer);
 
-impl WriteOperation for CountersignOffer {
+impl WriteOperation for CountersignOfferOperation {
     type Output = SwapStep;
 
     /// Returns true if this account may already have countersigned the offer, possibly before a restart. A new offer
     /// needs no duplicate check: the offering party has just checked that the swap is unsettled, and the ledger rejects
     /// a reused reference.
-    fn needs_duplicate_check(&self, call: &WriteCall, is_recent_reference: bool) -> bool {
+    fn needs_duplicate_check(&self, call: &WriteCallContext, is_recent_reference: bool) -> bool {
         let validity = self.0.trade.expires_in.unwrap_or(SwapOptions::default().validity);
         is_recent_reference || self.1.valid_until() <= call.account.state.opened_at.plus_millis(to_millis(validity))
     }
 
-    async fn attempt(&self, call: &WriteCall) -> Result<SwapStep, Error> {
+    async fn attempt(&self, call: &WriteCallContext) -> Result<SwapStep, Error> {
         let (Self(side, offer), state, reference) = (self, &call.account.state, call.reference()?);
         self.check_offer_matches().map_err(Error::from_swap_fault)?;
         check_expiry_within_limit(call.account.not_after, offer.valid_until())?;
@@ -248,7 +250,9 @@ impl WriteOperation for CountersignOffer {
             let renewed_acceptance = call.account.client().renew_acceptance(&earlier, &*state.signer).await;
             // Report an outage as an unknown outcome, because the counterparty may still use the earlier acceptance.
             return Ok(SwapStep::Send(
-                renewed_acceptance.map_err(|fault| Error::from_swap_fault(fault).unknown_if_unavailable())?.encode(),
+                renewed_acceptance
+                    .map_err(|fault| Error::from_swap_fault(fault).map_unavailable_to_outcome_unknown())?
+                    .encode(),
             ));
         }
         let (swapper, options) = side.swapper_and_options(call)?;
@@ -285,7 +289,7 @@ impl WriteOperation for CountersignOffer {
         Ok(SwapStep::Send(acceptance.encode()))
     }
 
-    async fn find_existing(&self, call: &WriteCall) -> Result<Option<SwapStep>, Error> {
+    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<SwapStep>, Error> {
         let terms = Some(self.1.terms().id());
         let found = call.find_original_settlement(call.reference_status().await?, |event| {
             event.terms == terms && matches_kind_and_legs(event, EventKind::Settled, &self.0.legs)
@@ -294,9 +298,9 @@ impl WriteOperation for CountersignOffer {
     }
 }
 
-impl CountersignOffer {
+impl CountersignOfferOperation {
     fn check_offer_matches(&self) -> Result<(), SwapFault> {
-        let Self(TradeSide { trade, legs, counterparty_reference }, offer) = self;
+        let Self(ValidatedTrade { trade, legs, counterparty_reference }, offer) = self;
         crate::transaction::swap::require(
             have_same_legs(&offer.terms().legs, legs),
             "the offer's parties or amounts differ from the trade",
@@ -311,10 +315,10 @@ impl CountersignOffer {
     }
 }
 
-struct CompleteSwap(TradeSide, SwapAcceptance);
+struct CompleteSwapOperation(ValidatedTrade, SwapAcceptance);
 
-impl CompleteSwap {
-    async fn check_counterparty_keys(&self, call: &WriteCall) -> Result<(), Error> {
+impl CompleteSwapOperation {
+    async fn check_counterparty_keys(&self, call: &WriteCallContext) -> Result<(), Error> {
         let Self(side, acceptance) = self;
         let check_result = call
             .account
@@ -330,19 +334,19 @@ impl CompleteSwap {
     }
 }
 
-impl WriteOperation for CompleteSwap {
+impl WriteOperation for CompleteSwapOperation {
     type Output = Settlement;
 
     /// Returns true unless this process still has the unsubmitted offer. Without a lookup, a repeated call would look
     /// like a new one, because the ledger returns the original outcome for a resubmitted transaction.
-    fn needs_duplicate_check(&self, call: &WriteCall, _is_recent_reference: bool) -> bool {
+    fn needs_duplicate_check(&self, call: &WriteCallContext, _is_recent_reference: bool) -> bool {
         let is_accepted = |open_offer: &OpenOffer| open_offer.offer().valid_until() == self.1.body().valid_until;
-        !call.account.state.swaps.lock().offers.get(call.reference_forms.plain()).is_some_and(is_accepted)
+        !call.account.state.swaps.lock().offers_by_reference.get(call.reference_forms.plain()).is_some_and(is_accepted)
     }
 
-    async fn attempt(&self, call: &WriteCall) -> Result<Settlement, Error> {
+    async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
         let (Self(side, acceptance), account, reference) = (self, &call.account, call.reference()?);
-        let (terms, context) = (side.terms(call), account.client().context().await?);
+        let (terms, context) = (side.build_terms(call), account.client().context().await?);
         check_expiry_within_limit(call.account.not_after, acceptance.body().valid_until)?;
         // Fail without submitting if the transaction has expired, because its outcome may have been pruned. The
         // reference lookup after the failure still shows whether the swap settled.
@@ -354,7 +358,7 @@ impl WriteOperation for CompleteSwap {
         }
         self.check_counterparty_keys(call).await?;
         let open_offer = {
-            let offers = &mut account.state.swaps.lock().offers;
+            let offers = &mut account.state.swaps.lock().offers_by_reference;
             let offer = offers.get(&reference).map(OpenOffer::offer);
             let is_accepted =
                 offer.is_some_and(|offer| *offer.terms() == terms && offer.verify(&context, acceptance).is_ok());
@@ -374,7 +378,7 @@ impl WriteOperation for CompleteSwap {
             }
         };
         let committed_transaction = committed_transaction.map_err(map_to_offer_expired)?;
-        account.state.swaps.lock().offers.remove(&reference);
+        account.state.swaps.lock().offers_by_reference.remove(&reference);
         let references = acceptance.body().notes.iter().filter_map(|note| match note {
             Note::Reference { party, reference, .. } => Some((*party, reference.clone())),
             Note::Description(_) => None,
@@ -382,7 +386,7 @@ impl WriteOperation for CompleteSwap {
         Ok(Settlement { references: references.collect(), ..side.to_settlement(call, committed_transaction, &terms) })
     }
 
-    async fn find_existing(&self, call: &WriteCall) -> Result<Option<Settlement>, Error> {
+    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
         self.0.find_settled_offer(call).await
     }
 }

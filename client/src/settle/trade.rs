@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ledger::{Leg, Party, Terms};
 
-use super::write::{CommittedTransaction, WriteCall, parse_reference};
+use super::write::{CommittedTransaction, WriteCallContext, parse_reference};
 use super::{Amount, Error, Settlement, Transfer};
 use crate::ReferenceForms;
 
@@ -64,7 +64,7 @@ impl Trade {
         Self { their_reference: Some(reference.to_owned()), ..self }
     }
 
-    pub(super) fn to_trade_side(&self, party: Party, reference: &str) -> Result<TradeSide, Error> {
+    pub(super) fn validate_for_party(&self, party: Party, reference: &str) -> Result<ValidatedTrade, Error> {
         if self.counterparty == party {
             return Err(Error::invalid_argument("a party cannot trade with itself: check the counterparty"));
         }
@@ -76,12 +76,12 @@ impl Trade {
             self.amount_to_receive.to_leg(self.counterparty, party)?,
         ];
         let counterparty_reference = parse_reference(self.their_reference.as_deref().unwrap_or(reference))?;
-        Ok(TradeSide { trade: self.clone(), legs, counterparty_reference })
+        Ok(ValidatedTrade { trade: self.clone(), legs, counterparty_reference })
     }
 }
 
 /// One party's side of a trade, validated and converted to legs.
-pub(super) struct TradeSide {
+pub(super) struct ValidatedTrade {
     pub(super) trade: Trade,
     /// The trade's two legs: the caller's payment, followed by the counterparty's payment.
     pub(super) legs: Vec<Leg>,
@@ -89,13 +89,18 @@ pub(super) struct TradeSide {
     pub(super) counterparty_reference: ReferenceForms,
 }
 
-impl TradeSide {
+impl ValidatedTrade {
     /// The terms that the caller proposes or offers. Desks and wallets derive the same terms from the reference.
-    pub(super) fn terms(&self, call: &WriteCall) -> Terms {
+    pub(super) fn build_terms(&self, call: &WriteCallContext) -> Terms {
         Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain())
     }
 
-    pub(super) fn to_settlement(&self, call: &WriteCall, committed: CommittedTransaction, terms: &Terms) -> Settlement {
+    pub(super) fn to_settlement(
+        &self,
+        call: &WriteCallContext,
+        committed: CommittedTransaction,
+        terms: &Terms,
+    ) -> Settlement {
         let Trade { counterparty, amount_to_deliver: deliver, amount_to_receive: receive, .. } = &self.trade;
         let transfer =
             |leg: &Leg| Transfer::new(leg, if leg.payer == *counterparty { receive } else { deliver }.asset());

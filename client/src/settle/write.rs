@@ -21,10 +21,10 @@ use seams::compiled_once;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::connection::{RESTORE_CHECK_INTERVAL, RETRY_TIME_LEFT_MIN, timeout_message};
+use super::connection::{RESTORE_CHECK_INTERVAL, TIME_LEFT_FOR_RETRY_MIN, timeout_message};
 use super::reference_queue::QueueSlot;
 use super::{Account, Asset, Error, ErrorKind, Settlement, State, Transfer};
-use crate::funding::strategy::{self, Request, RequestGuard};
+use crate::funding::strategy::{self, Request, RequestLifetimeGuard};
 use crate::transaction::outcome::SignedSubmission;
 use crate::{Outcome, Prepared, RebuildCounter, ReferenceForms, TransactionBuilder};
 
@@ -34,7 +34,7 @@ const TIME_TO_DEADLINE_MS_MAX: u64 = 30 * 86_400_000;
 
 /// The number of subsequent writes that look up their reference before submitting, after a duplicate write is detected.
 /// Duplicate writes tend to arrive in bursts.
-const CHECKS_AFTER_DUPLICATE: u32 = 8;
+const REFERENCE_LOOKUPS_AFTER_DUPLICATE: u32 = 8;
 
 /// The id, batch number and log time of a committed transaction.
 #[derive(Clone, Copy)]
@@ -50,24 +50,27 @@ impl From<strategy::Settled> for CommittedTransaction {
     }
 }
 
-/// An idempotent operation on the ledger, such as a payment or a proposal, which `WriteCall::run` retries.
+/// An idempotent operation on the ledger, such as a payment or a proposal, which `WriteCallContext::run` retries.
 pub(super) trait WriteOperation: Send + Sync + 'static {
     type Output: Send;
 
     /// Returns whether to check the ledger for this write before the first attempt, because the attempt alone might not
     /// detect a duplicate. `_is_recent_reference` is true if a recent write of the account used the same reference.
-    fn needs_duplicate_check(&self, _call: &WriteCall, _is_recent_reference: bool) -> bool {
+    fn needs_duplicate_check(&self, _call: &WriteCallContext, _is_recent_reference: bool) -> bool {
         false
     }
 
-    fn attempt(&self, call: &WriteCall) -> impl Future<Output = Result<Self::Output, Error>> + Send;
+    fn attempt(&self, call: &WriteCallContext) -> impl Future<Output = Result<Self::Output, Error>> + Send;
 
     /// Looks up the write on the ledger, and returns its result if it has already been made.
-    fn find_existing(&self, call: &WriteCall) -> impl Future<Output = Result<Option<Self::Output>, Error>> + Send;
+    fn find_existing_result(
+        &self,
+        call: &WriteCallContext,
+    ) -> impl Future<Output = Result<Option<Self::Output>, Error>> + Send;
 }
 
 /// The context of one write call: its account, reference and deadline.
-pub(super) struct WriteCall {
+pub(super) struct WriteCallContext {
     pub(super) account: Account,
     pub(super) reference_forms: ReferenceForms,
     pub(super) deadline: Instant,
@@ -80,14 +83,14 @@ pub(super) fn parse_reference(text: &str) -> Result<ReferenceForms, Error> {
 impl Account {
     /// Runs a write in its own task, and waits for it until the timeout.
     pub(super) async fn write<W: WriteOperation>(&self, reference: &str, write: W) -> Result<W::Output, Error> {
-        let call = self.new_call(reference)?;
-        let slot = call.join_queue();
+        let call = self.new_write_context(reference)?;
+        let slot = call.join_reference_queue();
         call.spawn_and_wait(write, slot, None).await.map_err(|error| error.with_reference(reference))
     }
 
-    pub(super) fn new_call(&self, reference: &str) -> Result<WriteCall, Error> {
+    pub(super) fn new_write_context(&self, reference: &str) -> Result<WriteCallContext, Error> {
         self.ledger().ensure_open().map_err(|error| error.with_reference(reference))?;
-        Ok(WriteCall {
+        Ok(WriteCallContext {
             account: self.clone(),
             reference_forms: parse_reference(reference)?,
             deadline: Instant::now() + self.timeout,
@@ -115,7 +118,7 @@ impl Account {
     }
 
     /// Returns the account's `not_after` deadline if the ledger's clock has reached it, and `None` otherwise.
-    pub(super) async fn elapsed_deadline(&self) -> Result<Option<LogTime>, Error> {
+    pub(super) async fn deadline_if_passed(&self) -> Result<Option<LogTime>, Error> {
         let Some(time) = self.not_after else { return Ok(None) };
         Ok(self.ledger().has_log_time_reached(time).await?.then_some(time))
     }
@@ -141,13 +144,13 @@ impl Account {
     }
 }
 
-impl WriteCall {
+impl WriteCallContext {
     /// Joins the queue of writes with this reference. The returned watch receiver makes [`super::Ledger::close`] wait
     /// for the write.
-    pub(super) fn join_queue(&self) -> (QueueSlot, watch::Receiver<()>) {
+    pub(super) fn join_reference_queue(&self) -> (QueueSlot, watch::Receiver<()>) {
         (
             self.account.state.reference_queues.join(self.reference_forms.plain()),
-            self.account.ledger().0.writes_in_flight.subscribe(),
+            self.account.ledger().0.in_flight_write_tracker.subscribe(),
         )
     }
 
@@ -178,7 +181,8 @@ impl WriteCall {
                 return Err(Error::outcome_unknown("an earlier call with this reference is still in flight"));
             }
             let needs_duplicate_check = failure.is_none()
-                && (self.needs_duplicate_check()? || write.needs_duplicate_check(&self, slot.is_recent_reference));
+                && (self.needs_duplicate_check()?
+                    || write.needs_duplicate_check(&self, slot.is_reference_recently_used));
             self.run(&write, needs_duplicate_check, failure).await
         });
         account
@@ -193,7 +197,7 @@ impl WriteCall {
         needs_duplicate_check: bool,
         mut first_failure: Option<Error>,
     ) -> Result<W::Output, Error> {
-        if needs_duplicate_check && let Some(output) = Box::pin(self.check_existing(write)).await? {
+        if needs_duplicate_check && let Some(output) = Box::pin(self.look_up_existing_result(write)).await? {
             return Ok(output);
         }
         let mut retries = 0;
@@ -206,7 +210,7 @@ impl WriteCall {
                 },
             };
             if !is_injected(InjectedBug::EarlierAttemptNotLookedUp)
-                && let Some(output) = Box::pin(self.check_existing(write)).await?
+                && let Some(output) = Box::pin(self.look_up_existing_result(write)).await?
             {
                 return Ok(output);
             }
@@ -216,7 +220,7 @@ impl WriteCall {
             sleep(self.account.client().jittered_backoff(retries)).await;
             retries += 1;
             let time_needed =
-                if failure.kind() == ErrorKind::Unavailable { RETRY_TIME_LEFT_MIN } else { Duration::ZERO };
+                if failure.kind() == ErrorKind::Unavailable { TIME_LEFT_FOR_RETRY_MIN } else { Duration::ZERO };
             if Instant::now() + time_needed >= self.deadline {
                 return Err(Error::outcome_unknown(failure));
             }
@@ -224,17 +228,17 @@ impl WriteCall {
     }
 
     /// Looks up whether the write is already on the ledger, with retries. Fails if the write can never commit.
-    async fn check_existing<W: WriteOperation>(&self, write: &W) -> Result<Option<W::Output>, Error> {
+    async fn look_up_existing_result<W: WriteOperation>(&self, write: &W) -> Result<Option<W::Output>, Error> {
         let account = &self.account;
         let read = || async {
-            let elapsed_not_after = account.elapsed_deadline().await?;
-            match (write.find_existing(self).await?, elapsed_not_after) {
+            let elapsed_not_after = account.deadline_if_passed().await?;
+            match (write.find_existing_result(self).await?, elapsed_not_after) {
                 (None, Some(time)) => Err(account.deadline_passed_error(time).await),
                 (found, _) => Ok(found),
             }
         };
         let remaining = self.deadline.saturating_duration_since(Instant::now());
-        account.ledger().retry(remaining, read).await.map_err(Error::unknown_if_unavailable)
+        account.ledger().retry(remaining, read).await.map_err(Error::map_unavailable_to_outcome_unknown)
     }
 
     /// Returns the call's normalised reference, or an error if the reference cannot be used for a new settlement.
@@ -248,7 +252,7 @@ impl WriteCall {
     pub(super) async fn reference_status(&self) -> Result<ReferenceStatus, Error> {
         let status = self.account.reference_status(self.account.party(), &self.reference_forms).await?;
         let update = |remaining: u32| {
-            if status.found.is_some() { Some(CHECKS_AFTER_DUPLICATE) } else { remaining.checked_sub(1) }
+            if status.found.is_some() { Some(REFERENCE_LOOKUPS_AFTER_DUPLICATE) } else { remaining.checked_sub(1) }
         };
         let _unchanged =
             self.account.state.remaining_duplicate_checks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
@@ -267,7 +271,7 @@ impl WriteCall {
             Some(other) if !is_same_write && !is_injected(InjectedBug::RepeatContentUnchecked) => {
                 Err(Error::reference_conflict(other))
             }
-            found => Ok(found.map(|original| Settlement { is_repeat: true, ..original })),
+            found => Ok(found.map(|original| Settlement { is_repeated_request: true, ..original })),
         }
     }
 
@@ -286,10 +290,14 @@ impl WriteCall {
         self.enqueue(request, None)?.await.map(CommittedTransaction::from).map_err(|fault| asset.payment_error(fault))
     }
 
-    pub(super) fn enqueue(&self, request: Request, guard: Option<RequestGuard>) -> Result<strategy::Settlement, Error> {
+    pub(super) fn enqueue(
+        &self,
+        request: Request,
+        guard: Option<RequestLifetimeGuard>,
+    ) -> Result<strategy::Settlement, Error> {
         let is_omitted = is_injected(InjectedBug::PaymentWithoutReference) && request.terms().legs.len() == 1;
         let reference = Some(self.reference()?).filter(|_| !is_omitted);
-        Ok(self.account.strategy()?.settle_until(request, reference, self.account.not_after, guard))
+        Ok(self.account.funding_strategy()?.settle_with_deadline(request, reference, self.account.not_after, guard))
     }
 
     /// Builds and submits a transaction that spends none of the party's positions.

@@ -40,7 +40,7 @@ struct NodeService<N>(Arc<N>);
 impl<N: LedgerApi> NodeService<N> {
     /// Returns the node that serves `request`. That node refuses the request if its metadata names another ledger or
     /// incarnation.
-    fn node_for<T>(&self, request: &Request<T>) -> Result<Arc<dyn LedgerApi>, Problem> {
+    fn node_for_request<T>(&self, request: &Request<T>) -> Result<Arc<dyn LedgerApi>, Problem> {
         let bound_node = Addressee::named_in(request.metadata())?.and_then(|ledger| self.0.addressed(ledger));
         Ok(bound_node.unwrap_or_else(|| Arc::<N>::clone(&self.0)))
     }
@@ -60,7 +60,7 @@ macro_rules! forward {
             Self: 'b,
         {
             async move {
-                let response = self.node_for(&request)?.$name(request.into_inner()).await;
+                let response = self.node_for_request(&request)?.$name(request.into_inner()).await;
                 Ok(Response::new(response$(.map($convert))??))
             }
             .boxed()
@@ -115,7 +115,7 @@ impl<N: LedgerApi> Ledger for NodeService<N> {
         &self,
         request: Request<Streaming<wire::SubmitRequest>>,
     ) -> Result<Response<Self::SubmitBatchesStream>, Status> {
-        let node = self.node_for(&request)?;
+        let node = self.node_for_request(&request)?;
         let BatchStream { outgoing, incoming } = node.submit_batches().await?;
         let mut requests = request.into_inner();
         tokio::spawn(async move {

@@ -32,11 +32,11 @@ use crate::transaction::outputs::sum_outputs;
 /// The maximum number of messages that a submission stream buffers in each direction.
 const PIPELINE_MESSAGES_MAX: usize = 4;
 /// The maximum number of outputs in a page of holdings.
-const PAGE_OUTPUTS_MAX: usize = 1_000;
+const OUTPUTS_PER_PAGE_MAX: usize = 1_000;
 /// The maximum number of proposals in a page. The limit is small so that tests exercise pagination.
-const PAGE_PROPOSALS_MAX: usize = 3;
+const PROPOSALS_PER_PAGE_MAX: usize = 3;
 /// The maximum number of policy changes in a page. The limit is small so that tests exercise pagination.
-const PAGE_CHANGES_MAX: usize = 3;
+const POLICY_CHANGES_PER_PAGE_MAX: usize = 3;
 
 /// A fault to inject into one submission. See [`LocalNode::plan`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -187,7 +187,7 @@ impl SubmissionExecutor {
     async fn execute(&self, request: wire::SubmitRequest) -> Result<wire::SubmitResponse, Problem> {
         let outcomes_due_at =
             request.submissions.iter().map(|submission| self.inner.outcomes_due_at(&submission.transactions)).max();
-        if self.inner.cost_model_clock.is_some() {
+        if self.inner.outcome_delay_clock.is_some() {
             sleep_until(outcomes_due_at.unwrap_or_else(Instant::now)).await;
         }
         self.execute_now(request).await
@@ -212,7 +212,7 @@ impl SubmissionExecutor {
                         is_open = false;
                         continue;
                     }
-                    Some(request) if self.inner.cost_model_clock.is_none() => self.execute_now(request).await,
+                    Some(request) if self.inner.outcome_delay_clock.is_none() => self.execute_now(request).await,
                     Some(request) => {
                         for submission in request.submissions {
                             let single_request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: request.timeout_ms };
@@ -387,7 +387,7 @@ impl LedgerApi for LocalNode {
         self.respond(|inner| {
             let state = inner.state();
             let (old_size, new_size) = (request.old_size, request.new_size);
-            if (1..state.provable_size_min.get()).contains(&old_size) {
+            if (1..state.provable_log_size_min.get()).contains(&old_size) {
                 return Err(Problem::position_unavailable(state.earliest_batch()));
             }
             let invalid_size_error = || Problem::bad_request("new_size", "beyond the log, or before old_size");
@@ -413,7 +413,7 @@ impl LedgerApi for LocalNode {
                 [] => None,
                 bytes => Some(convert::identifier("after", bytes)?),
             };
-            let limit = page_size(request.limit, PAGE_OUTPUTS_MAX);
+            let limit = page_size(request.limit, OUTPUTS_PER_PAGE_MAX);
             let state = inner.state();
             let (outputs, has_more) = state.holdings(&owner, after, limit);
             let last_output = outputs.last().filter(|_| has_more);
@@ -436,12 +436,12 @@ impl LedgerApi for LocalNode {
                     [] => None,
                     bytes => Some(convert::identifier("after", bytes)?),
                 };
-                let limit = page_size(request.limit, PAGE_PROPOSALS_MAX);
+                let limit = page_size(request.limit, PROPOSALS_PER_PAGE_MAX);
                 state.proposals(after, limit, |terms| terms.names(&party))
             } else {
                 let terms_id: TermsId = convert::identifier("terms", &request.terms)?;
-                settled_by = state.settled_terms.get(&terms_id).copied();
-                refund = state.refunds.get(&terms_id).copied();
+                settled_by = state.settling_transactions_by_terms.get(&terms_id).copied();
+                refund = state.refunds_by_terms.get(&terms_id).copied();
                 state.proposals(None, 1, |terms| terms.id() == terms_id)
             };
             let next = proposals.last().filter(|_| has_more).map(|last| last.terms.id());
@@ -583,8 +583,9 @@ impl LedgerApi for LocalNode {
         self.respond(|inner| {
             inner.check_consistency(request.consistency.as_ref())?;
             let (parties, state) = (convert::parties("parties", &request.parties)?, inner.state());
-            let encoded =
-                |party| state.policies.states.get(party).map(|it| canonical_bytes(&**it)).unwrap_or_default().into();
+            let encoded = |party| {
+                state.policies.states_by_party.get(party).map(|it| canonical_bytes(&**it)).unwrap_or_default().into()
+            };
             Ok(wire::GetPoliciesResponse {
                 states: parties.iter().map(encoded).collect(),
                 head: canonical_bytes(&state.head()).into(),
@@ -602,8 +603,11 @@ impl LedgerApi for LocalNode {
             let (party, state) = (convert::identifier("party", &request.party)?, inner.state());
             let mut newer_records =
                 state.policy_records(party).filter(|record| record.state.revision > request.after_revision);
-            let records =
-                newer_records.by_ref().take(PAGE_CHANGES_MAX).map(|record| canonical_bytes(record).into()).collect();
+            let records = newer_records
+                .by_ref()
+                .take(POLICY_CHANGES_PER_PAGE_MAX)
+                .map(|record| canonical_bytes(record).into())
+                .collect();
             Ok(wire::ListPolicyChangesResponse { records, more: newer_records.next().is_some() })
         })
     }
@@ -666,7 +670,7 @@ fn check_credentials(inner: &LocalLedgerInner, credentials: &[Bytes]) -> Result<
         if blocked.contains(&party) {
             return Err(blocked_party_problem(&party));
         }
-        if !credential.is_signer_authorized(inner.state().policies.states.get(&party).map(|state| &**state)) {
+        if !credential.is_signer_authorized(inner.state().policies.states_by_party.get(&party).map(|state| &**state)) {
             return Err(CredentialRefusal::Invalid.into_problem("the read credential is revoked"));
         }
     }

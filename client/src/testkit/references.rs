@@ -15,7 +15,9 @@ impl LocalLedgerState {
 
     pub(super) fn reference_status(&self, party: &Party, reference: &SettlementReference) -> ReferenceStatus {
         let mut status = self.absent_reference_status();
-        if let Some(transaction) = self.settled_terms.get(&NoteId::of_reference(party, reference).index_key()) {
+        if let Some(transaction) =
+            self.settling_transactions_by_terms.get(&NoteId::of_reference(party, reference).index_key())
+        {
             status.found = self.find_retained_event(transaction, |event| event.has_reference(party, reference));
         }
         let proposal = status.found.as_ref().filter(|(event, _)| event.kind == EventKind::Proposed);
@@ -38,11 +40,11 @@ impl LocalLedgerState {
     /// Returns the event that settled or refunded a proposal, or `None` if the proposal is still open or the event was
     /// pruned.
     fn closing_event(&self, terms: TermsId) -> Option<(SettlementEvent, Head)> {
-        if let Some(transaction) = self.settled_terms.get(&terms) {
+        if let Some(transaction) = self.settling_transactions_by_terms.get(&terms) {
             return self
                 .find_retained_event(transaction, |it| it.kind == EventKind::Settled && it.terms == Some(terms));
         }
-        let refund = self.refunds.get(&terms).filter(|_| self.find_open_proposal(terms).is_none())?;
+        let refund = self.refunds_by_terms.get(&terms).filter(|_| self.find_open_proposal(terms).is_none())?;
         self.find_retained_event(&refund.transaction, |it| it.kind != EventKind::Proposed && it.terms == Some(terms))
     }
 

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use ledger::apply::{
     AdmittedBundle, BatchContext, BatchEffects, DecodedBundle, MemberResult, PolicyRefusal, PolicyTable,
-    apply_with_policies,
+    apply_bundle_with_policies,
 };
 use ledger::books::derive_change_events;
 use ledger::bundle::BundleBuilder;
@@ -43,27 +43,27 @@ pub(super) struct LocalLedgerState {
     validator_key: SigningKey,
     unspent_outputs: BTreeMap<OutputId, LiveOutput>,
     spenders_by_output: BTreeMap<OutputId, TransactionId>,
-    records: Vec<OutcomeRecord>,
+    outcome_records: Vec<OutcomeRecord>,
     /// Maps each settled terms id to the transaction that settled it.
-    pub(super) settled_terms: BTreeMap<TermsId, TransactionId>,
-    pub(super) refunds: BTreeMap<TermsId, Refund>,
+    pub(super) settling_transactions_by_terms: BTreeMap<TermsId, TransactionId>,
+    pub(super) refunds_by_terms: BTreeMap<TermsId, Refund>,
     /// The first description (name and decimals) that was committed for each asset, with its log position.
     asset_descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
     /// The log position of the first output of each asset.
     first_use_by_asset: BTreeMap<AssetType, Sequence>,
     pub(super) validity_ms_max: u64,
     /// Each transaction's log position, and the batch that contains it.
-    log_positions: BTreeMap<TransactionId, (Sequence, u64)>,
-    bodies: BTreeMap<TransactionId, Bytes>,
-    log_roots: BTreeMap<Sequence, Hash>,
+    position_and_batch_by_transaction: BTreeMap<TransactionId, (Sequence, u64)>,
+    encoded_transactions_by_id: BTreeMap<TransactionId, Bytes>,
+    roots_by_log_size: BTreeMap<Sequence, Hash>,
     commitments: Commitments,
     /// All terms that were ever proposed.
     proposed_terms: BTreeMap<TermsId, Terms>,
     merkle_tiles: MerkleTiles,
-    updates: BTreeMap<u64, StoredUpdate>,
+    updates_by_batch: BTreeMap<u64, StoredUpdate>,
     first_retained_batch: u64,
     /// The smallest non-zero log size from which consistency proofs are still available after pruning.
-    pub(super) provable_size_min: Sequence,
+    pub(super) provable_log_size_min: Sequence,
     pub(super) incarnation: Option<[u8; 16]>,
     pruning_cutoff_time: LogTime,
     /// The settlement events of each transaction. They are retained for as long as references are, even if their batch
@@ -80,7 +80,7 @@ struct StoredUpdate {
     update: Update,
     /// Maps each consumed allocation to the parties of its terms. All of those parties see the allocation in their
     /// updates, not only its holder.
-    allocation_parties: BTreeMap<OutputId, BTreeSet<Party>>,
+    parties_by_consumed_allocation: BTreeMap<OutputId, BTreeSet<Party>>,
 }
 
 /// The completed tiles (fixed-size blocks of hashes) of the log's Merkle tree.
@@ -104,21 +104,21 @@ impl LocalLedgerState {
             validator_key: SigningKey::from_seed([0xCD; 32]),
             unspent_outputs: BTreeMap::new(),
             spenders_by_output: BTreeMap::new(),
-            records: Vec::new(),
-            settled_terms: BTreeMap::new(),
-            refunds: BTreeMap::new(),
+            outcome_records: Vec::new(),
+            settling_transactions_by_terms: BTreeMap::new(),
+            refunds_by_terms: BTreeMap::new(),
             asset_descriptions: BTreeMap::new(),
             first_use_by_asset: BTreeMap::new(),
             validity_ms_max: Limits::V1.validity_ms_max,
-            log_positions: BTreeMap::new(),
-            bodies: BTreeMap::new(),
-            log_roots: BTreeMap::from([(Sequence::default(), commitments.head().log_root)]),
+            position_and_batch_by_transaction: BTreeMap::new(),
+            encoded_transactions_by_id: BTreeMap::new(),
+            roots_by_log_size: BTreeMap::from([(Sequence::default(), commitments.head().log_root)]),
             commitments,
             proposed_terms: BTreeMap::new(),
             merkle_tiles: MerkleTiles::default(),
-            updates: BTreeMap::new(),
+            updates_by_batch: BTreeMap::new(),
             first_retained_batch: 1,
-            provable_size_min: Sequence::default(),
+            provable_log_size_min: Sequence::default(),
             incarnation: None,
             pruning_cutoff_time: LogTime::ZERO,
             retained_events: BTreeMap::new(),
@@ -133,13 +133,13 @@ impl LocalLedgerState {
     }
 
     pub(super) fn outcome_record(&self, transaction: &TransactionId) -> Option<(OutcomeRecord, u64)> {
-        let (log_position, batch) = self.log_positions.get(transaction)?;
-        let record = self.records.get(usize::try_from(log_position.get()).ok()?)?;
+        let (log_position, batch) = self.position_and_batch_by_transaction.get(transaction)?;
+        let record = self.outcome_records.get(usize::try_from(log_position.get()).ok()?)?;
         Some((record.clone(), *batch))
     }
 
     pub(super) fn body(&self, transaction: &TransactionId) -> Option<Bytes> {
-        self.bodies.get(transaction).cloned()
+        self.encoded_transactions_by_id.get(transaction).cloned()
     }
 
     pub(super) fn inclusion_proof(&self, log_position: Sequence) -> Option<Vec<Hash>> {
@@ -199,7 +199,7 @@ impl LocalLedgerState {
     /// Simulates pruning: removes one transaction from the history, and advances the pruning cutoff time to
     /// `expired_by`.
     pub(super) fn prune_transaction(&mut self, transaction: &TransactionId, expired_by: LogTime) {
-        self.log_positions.remove(transaction);
+        self.position_and_batch_by_transaction.remove(transaction);
         self.pruning_cutoff_time = self.pruning_cutoff_time.max(expired_by);
         self.retained_events.remove(transaction);
         self.record_reference_pruning();
@@ -210,28 +210,33 @@ impl LocalLedgerState {
         self.pruned_references = (pruning_bounds.until > LogTime::ZERO).then_some(pruning_bounds);
     }
 
-    pub(super) fn prune_before(&mut self, batch: u64) {
+    pub(super) fn prune_updates_before(&mut self, batch: u64) {
         self.first_retained_batch = self.first_retained_batch.max(batch);
-        self.updates = self.updates.split_off(&batch);
+        self.updates_by_batch = self.updates_by_batch.split_off(&batch);
     }
 
-    pub(super) fn prune_batches(&mut self) {
+    pub(super) fn prune_all_but_newest_batch(&mut self) {
         let newest = self.head().batch;
-        self.prune_before(newest);
+        self.prune_updates_before(newest);
         self.pruning_cutoff_time = self.pruning_cutoff_time.max(self.head().log_time);
-        self.log_positions.retain(|_, (_, batch)| *batch >= newest);
-        self.provable_size_min =
-            self.log_positions.values().map(|(log_position, _)| *log_position).min().unwrap_or(self.head().size);
+        self.position_and_batch_by_transaction.retain(|_, (_, batch)| *batch >= newest);
+        self.provable_log_size_min = self
+            .position_and_batch_by_transaction
+            .values()
+            .map(|(log_position, _)| *log_position)
+            .min()
+            .unwrap_or(self.head().size);
         let newest_size = self.head().size;
-        self.log_roots.retain(|size, _| [Sequence::default(), newest_size].contains(size));
+        self.roots_by_log_size.retain(|size, _| [Sequence::default(), newest_size].contains(size));
     }
 
-    pub(super) fn prune_history(&mut self) {
-        self.prune_batches();
+    pub(super) fn prune_batches_and_references(&mut self) {
+        self.prune_all_but_newest_batch();
         self.record_reference_pruning();
-        self.retained_events.retain(|transaction, _| self.log_positions.contains_key(transaction));
-        self.settled_terms.retain(|_, by| self.log_positions.contains_key(by));
-        self.refunds.retain(|_, refund| self.log_positions.contains_key(&refund.transaction));
+        self.retained_events.retain(|transaction, _| self.position_and_batch_by_transaction.contains_key(transaction));
+        self.settling_transactions_by_terms.retain(|_, by| self.position_and_batch_by_transaction.contains_key(by));
+        self.refunds_by_terms
+            .retain(|_, refund| self.position_and_batch_by_transaction.contains_key(&refund.transaction));
     }
 
     pub(super) fn earliest_batch(&self) -> u64 {
@@ -240,7 +245,7 @@ impl LocalLedgerState {
 
     /// Returns a batch's update, filtered to `parties`, or `None` if the batch is pruned or does not exist yet.
     pub(super) fn batch_update(&self, batch: u64, parties: &[Party], with_records: bool) -> Option<Update> {
-        let stored_update = self.updates.get(&batch)?;
+        let stored_update = self.updates_by_batch.get(&batch)?;
         let mut update = stored_update.update.clone();
         if !with_records {
             update.records.clear();
@@ -249,7 +254,7 @@ impl LocalLedgerState {
             let has_watched_holder = |output: &LiveOutput| parties.contains(&output.contract.holder());
             let is_visible = |id: &OutputId| {
                 stored_update
-                    .allocation_parties
+                    .parties_by_consumed_allocation
                     .get(id)
                     .is_some_and(|named| named.iter().any(|party| parties.contains(party)))
             };
@@ -270,13 +275,15 @@ impl LocalLedgerState {
     }
 
     pub(super) fn batch_changes(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchChanges> {
-        let Update { head, records, created, consumed, .. } = &self.updates.get(&batch)?.update;
+        let Update { head, records, created, consumed, .. } = &self.updates_by_batch.get(&batch)?.update;
         let explicit_events: Vec<_> = records.iter().flat_map(|record| self.events_of(record)).collect();
         // Look up a refund's terms only while the proposal's batch is retained, as a real node does. The refund itself
         // does not contain the terms.
         let terms_of = |(origin, allocation): &(Origin, Allocation)| {
-            let is_retained =
-                self.log_positions.get(&origin.transaction).is_some_and(|(_, at)| *at >= self.first_retained_batch);
+            let is_retained = self
+                .position_and_batch_by_transaction
+                .get(&origin.transaction)
+                .is_some_and(|(_, at)| *at >= self.first_retained_batch);
             self.proposed_terms.get(&allocation.terms).filter(|_| is_retained)
         };
         let (is_watched, mut events) = (|party: &Party| parties.is_empty() || parties.contains(party), Vec::new());
@@ -296,16 +303,21 @@ impl LocalLedgerState {
     pub(super) fn find_log_position(&self, request: wire::FindPositionRequest) -> Result<LogPosition, Problem> {
         let pruned_error = || Problem::position_unavailable(self.first_retained_batch);
         let read = |batch| {
-            self.updates.get(&batch).map(|it| (it.update.head, it.update.records.len())).ok_or_else(pruned_error)
+            self.updates_by_batch
+                .get(&batch)
+                .map(|it| (it.update.head, it.update.records.len()))
+                .ok_or_else(pruned_error)
         };
-        LogPosition::find(request, (self.first_retained_batch, self.head()), read, |size| {
+        LogPosition::resolve_request(request, (self.first_retained_batch, self.head()), read, |size| {
             self.root_at(size.get()).ok_or_else(pruned_error)
         })
     }
 
     fn events_of(&self, record: &OutcomeRecord) -> Vec<SettlementEvent> {
-        let decoded_transaction =
-            self.bodies.get(&record.transaction).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        let decoded_transaction = self
+            .encoded_transactions_by_id
+            .get(&record.transaction)
+            .and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
         decoded_transaction.map(|decoded_transaction| record.events(&decoded_transaction)).unwrap_or_default()
     }
 
@@ -338,11 +350,11 @@ impl LocalLedgerState {
                     Decision::Rejected(Rejection::ValidityTooLong { latest })
                 }
                 (Some((record, batch)), ..) => Decision::Sequenced { record, batch },
-                (None, _, Some(&PolicyRefusal::Signer { party, fault: AuthorizationFault::RetiredKeys }))
-                    if is_sole_signer(party) =>
-                {
-                    Decision::Rejected(Rejection::SignatureInvalid { signer: 0 })
-                }
+                (
+                    None,
+                    _,
+                    Some(&PolicyRefusal::UnauthorisedSigner { party, fault: AuthorizationFault::RetiredKeys }),
+                ) if is_sole_signer(party) => Decision::Rejected(Rejection::SignatureInvalid { signer: 0 }),
                 (None, _, refusal) => {
                     let refusal = refusal.expect("only a policy leaves a valid transaction without a log position");
                     Decision::Unknown(Problem::new(ProblemKind::Forbidden, refusal.to_string()))
@@ -377,20 +389,20 @@ impl LocalLedgerState {
             protocol: Protocol::NEWEST,
         };
         let decoded = DecodedBundle::decode(&admitted_bundle, &Serial, context.protocol);
-        let (effects, policies) =
-            apply_with_policies(self, &self.policies, &Serial, &context, &decoded).expect("maps in memory can be read");
+        let (effects, policies) = apply_bundle_with_policies(self, &self.policies, &Serial, &context, &decoded)
+            .expect("maps in memory can be read");
         let results = effects.results.clone();
         for (result, bytes) in results.iter().zip(members) {
             if let MemberResult::Sequenced(record) = result {
-                self.bodies.insert(effects.records[*record].transaction, bytes.clone());
+                self.encoded_transactions_by_id.insert(effects.records[*record].transaction, bytes.clone());
             }
         }
         if !effects.records.is_empty() {
-            self.policies.advance(log_time, &policies.records);
+            self.policies.apply_batch(log_time, &policies.records);
             self.policy_records.extend(policies.records);
             self.commit(effects, log_time);
         }
-        (results, policies.refusals)
+        (results, policies.refusals_by_transaction_index)
     }
 
     pub(super) fn policy_records(&self, party: Party) -> impl DoubleEndedIterator<Item = &PolicyRecord> {
@@ -424,7 +436,7 @@ impl LocalLedgerState {
     fn commit(&mut self, effects: BatchEffects, log_time: LogTime) {
         self.merkle_tiles.0.extend(self.commitments.advance(&effects, log_time, 0));
         let head = self.head();
-        self.log_roots.insert(head.size, head.log_root);
+        self.roots_by_log_size.insert(head.size, head.log_root);
         for consumed in &effects.consumed {
             self.unspent_outputs.remove(&consumed.output.id);
             if let Some(spender) = effects.records.iter().find(|record| record.sequence == consumed.spender) {
@@ -433,19 +445,20 @@ impl LocalLedgerState {
         }
         self.unspent_outputs.extend(effects.created.iter().map(|output| (output.id, *output)));
         for record in &effects.records {
-            self.log_positions.insert(record.transaction, (record.sequence, head.batch));
+            self.position_and_batch_by_transaction.insert(record.transaction, (record.sequence, head.batch));
             let events = self.events_of(record);
             if !events.is_empty() {
                 self.retained_events.insert(record.transaction, BatchEvents { head, events });
             }
         }
-        self.records.extend(effects.records.iter().cloned());
+        self.outcome_records.extend(effects.records.iter().cloned());
         for (terms, log_position) in &effects.settled {
-            let settled_by =
-                usize::try_from(log_position.get()).ok().and_then(|log_position| self.records.get(log_position));
-            self.settled_terms.extend(settled_by.map(|record| (*terms, record.transaction)));
+            let settled_by = usize::try_from(log_position.get())
+                .ok()
+                .and_then(|log_position| self.outcome_records.get(log_position));
+            self.settling_transactions_by_terms.extend(settled_by.map(|record| (*terms, record.transaction)));
         }
-        self.refunds.extend(effects.refunds.iter().copied());
+        self.refunds_by_terms.extend(effects.refunds.iter().copied());
         for (description, log_position) in &effects.descriptions {
             self.asset_descriptions.entry(description.asset).or_insert_with(|| (*log_position, description.clone()));
         }
@@ -454,7 +467,7 @@ impl LocalLedgerState {
             *first_use = output.place.sequence.min(*first_use);
         }
         let stored_update = self.build_stored_update(head, effects);
-        self.updates.insert(head.batch, stored_update);
+        self.updates_by_batch.insert(head.batch, stored_update);
     }
 
     fn build_stored_update(&mut self, head: Head, effects: BatchEffects) -> StoredUpdate {
@@ -477,11 +490,11 @@ impl LocalLedgerState {
             records: effects.records,
             proposals,
         };
-        StoredUpdate { update, allocation_parties }
+        StoredUpdate { update, parties_by_consumed_allocation: allocation_parties }
     }
 
     fn proposals_in(&self, record: &OutcomeRecord) -> Vec<Proposal> {
-        let bytes = self.bodies.get(&record.transaction);
+        let bytes = self.encoded_transactions_by_id.get(&record.transaction);
         let Some(received) = bytes.and_then(|bytes| ReceivedTransaction::decode(bytes).ok()) else { return Vec::new() };
         let body = &received.transaction().body;
         let Intent::Movements(movements) = &body.intent else { return Vec::new() };
@@ -515,11 +528,16 @@ impl LedgerView for LocalLedgerState {
     }
 
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
-        Ok(terms.iter().filter_map(|(terms, _)| Some((*terms, *self.settled_terms.get(terms)?))).min())
+        Ok(
+            terms
+                .iter()
+                .filter_map(|(terms, _)| Some((*terms, *self.settling_transactions_by_terms.get(terms)?)))
+                .min(),
+        )
     }
 
     fn log_root_at(&self, size: Sequence) -> Result<Option<Hash>, ViewFault> {
-        Ok(self.log_roots.get(&size).copied())
+        Ok(self.roots_by_log_size.get(&size).copied())
     }
 
     fn positions(&self, owner: &Party, asset: &AssetType, limit: usize) -> Result<Vec<LiveOutput>, ViewFault> {

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use ledger::{AssetType, Party, Symbol};
 
 use crate::transaction::text::{find_disallowed_character, quoted_text};
-use file::SourceFile;
+use file::LoadedAddressBookFile;
 
 /// A local directory of party names and default asset issuers. A party may have several names.
 ///
@@ -29,16 +29,17 @@ use file::SourceFile;
 #[derive(Debug, Clone, Default)]
 pub struct AddressBook {
     /// Each name and its party, keyed by the normalised, case-folded name.
-    parties: BTreeMap<String, (String, Party)>,
+    parties_by_normalised_name: BTreeMap<String, (String, Party)>,
     /// The display name of each party, which is the first name that it was given.
     display_names: BTreeMap<Party, String>,
-    issuers: BTreeMap<Symbol, Party>,
-    source: SourceFile,
+    default_issuers_by_symbol: BTreeMap<Symbol, Party>,
+    source_file: LoadedAddressBookFile,
 }
 
 impl PartialEq for AddressBook {
     fn eq(&self, other: &Self) -> bool {
-        (&self.parties, &self.display_names, &self.issuers) == (&other.parties, &other.display_names, &other.issuers)
+        (&self.parties_by_normalised_name, &self.display_names, &self.default_issuers_by_symbol)
+            == (&other.parties_by_normalised_name, &other.display_names, &other.default_issuers_by_symbol)
     }
 }
 
@@ -102,7 +103,7 @@ impl AddressBook {
             text => text.map_err(|other| fault(other.to_string()))?,
         };
         let mut book = self.parse(&text).map_err(fault)?;
-        path.clone_into(&mut book.source.path);
+        path.clone_into(&mut book.source_file.path);
         Ok(book)
     }
 
@@ -112,7 +113,7 @@ impl AddressBook {
     /// # Errors
     /// If the file cannot be written, or a newly added name was concurrently given a different value in the file.
     pub fn save(&self, path: &Path) -> Result<(), AddressBookFault> {
-        let is_source = self.source.path == path;
+        let is_source = self.source_file.path == path;
         let edit = |old: &[u8]| {
             // Convert a UTF-16 file to UTF-8 with a byte order mark, so that the user's editor still recognises the
             // encoding.
@@ -147,7 +148,7 @@ impl AddressBook {
     #[must_use]
     pub fn is_same_name(first: &str, second: &str) -> bool {
         let (Ok(first), Ok(second)) = (Self::name_key(first), Self::name_key(second)) else { return false };
-        first == second || name::alternative_bic(&first) == Some(second)
+        first == second || name::equivalent_head_office_bic(&first) == Some(second)
     }
 
     /// Adds a name for a party. An existing name is never reassigned, because that would redirect payments.
@@ -163,7 +164,7 @@ impl AddressBook {
     }
 
     fn insert(&mut self, name: String, party: Party) -> Result<(), NameFault> {
-        let (name, known) = self.parties.entry(name::comparison_key(&name)).or_insert((name, party));
+        let (name, known) = self.parties_by_normalised_name.entry(name::comparison_key(&name)).or_insert((name, party));
         if *known != party {
             return Err(NameFault::Taken(name.clone(), known.address()));
         }
@@ -175,7 +176,10 @@ impl AddressBook {
     #[must_use]
     pub fn entry(&self, name: &str) -> Option<(&str, Party)> {
         let key = Self::name_key(name).ok()?;
-        let found = self.parties.get(&key).or_else(|| self.parties.get(&name::alternative_bic(&key)?));
+        let found = self
+            .parties_by_normalised_name
+            .get(&key)
+            .or_else(|| self.parties_by_normalised_name.get(&name::equivalent_head_office_bic(&key)?));
         found.map(|(name, party)| (name.as_str(), *party))
     }
 
@@ -184,7 +188,7 @@ impl AddressBook {
     /// # Errors
     /// If the symbol is already registered for another issuer.
     pub fn name_asset(&mut self, asset: AssetType) -> Result<(), NameFault> {
-        let registered_issuer = *self.issuers.entry(asset.symbol).or_insert(asset.issuer);
+        let registered_issuer = *self.default_issuers_by_symbol.entry(asset.symbol).or_insert(asset.issuer);
         if registered_issuer == asset.issuer {
             return Ok(());
         }
@@ -214,7 +218,10 @@ impl AddressBook {
     /// accents or punctuation, but that name is never substituted.
     fn unknown_name_fault(&self, name: String) -> NameFault {
         let key = name::comparison_key(&name);
-        let similar = self.parties.iter().find(|(known, _)| name::fuzzy_key(known).eq(name::fuzzy_key(&key)));
+        let similar = self
+            .parties_by_normalised_name
+            .iter()
+            .find(|(known, _)| name::simplify_for_fuzzy_match(known).eq(name::simplify_for_fuzzy_match(&key)));
         let Some((known_key, (known, _))) = similar else { return NameFault::Unknown(name) };
         let advice = match known_key.starts_with('0') && known_key.len() > key.len() {
             true => "a spreadsheet may have dropped the leading zero. Format the column as text",
@@ -236,7 +243,7 @@ impl AddressBook {
         let symbol: Symbol = symbol.trim().parse().map_err(mistyped_fault)?;
         let issuer = match issuer {
             Some(issuer) => self.party(issuer)?,
-            None => *self.issuers.get(&symbol).ok_or(NameFault::NoIssuer(symbol))?,
+            None => *self.default_issuers_by_symbol.get(&symbol).ok_or(NameFault::NoIssuer(symbol))?,
         };
         Ok(AssetType { issuer, symbol })
     }
@@ -256,7 +263,7 @@ impl AddressBook {
     /// Formats an asset as its symbol if that resolves to the same asset, and otherwise as `SYMBOL@ISSUER`.
     #[must_use]
     pub fn asset_text(&self, asset: &AssetType) -> String {
-        if self.issuers.get(&asset.symbol) == Some(&asset.issuer) {
+        if self.default_issuers_by_symbol.get(&asset.symbol) == Some(&asset.issuer) {
             return asset.symbol.to_string();
         }
         format!("{}@{}", asset.symbol, self.party_text(&asset.issuer))
@@ -264,12 +271,12 @@ impl AddressBook {
 
     /// All names with their parties, in alphabetical order.
     pub fn parties(&self) -> impl Iterator<Item = (&str, Party)> {
-        self.parties.values().map(|(name, party)| (name.as_str(), *party))
+        self.parties_by_normalised_name.values().map(|(name, party)| (name.as_str(), *party))
     }
 
     /// All registered assets, whose symbols can be used without an issuer.
     pub fn assets(&self) -> impl Iterator<Item = AssetType> {
-        self.issuers.iter().map(|(symbol, issuer)| AssetType { issuer: *issuer, symbol: *symbol })
+        self.default_issuers_by_symbol.iter().map(|(symbol, issuer)| AssetType { issuer: *issuer, symbol: *symbol })
     }
 }
 

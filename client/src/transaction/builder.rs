@@ -24,14 +24,14 @@ use crate::transaction::prepared::{Prepared, group};
 #[derive(Debug, Clone)]
 pub struct TransactionBuilder {
     context: Context,
-    seen_head: Option<SeenHead>,
+    seen_head_override: Option<SeenHead>,
     pub(crate) observed_head: ObservedHead,
     movements: Movements,
     /// Indices into `movements.terms`, keyed by the nonce of the terms.
-    terms_by_nonce: BTreeMap<u64, Vec<usize>>,
+    terms_indexes_by_nonce: BTreeMap<u64, Vec<usize>>,
     supply_changes: BTreeMap<AssetType, Quantity>,
     /// Each party's running balance per asset: its inputs and received funds minus its payments.
-    balances: BTreeMap<(Party, AssetType), Quantity>,
+    balances_by_party_and_asset: BTreeMap<(Party, AssetType), Quantity>,
     signers: BTreeSet<Party>,
     notes: Vec<Note>,
     /// The most recently added payment or terms, to which the next reference is attached.
@@ -49,12 +49,12 @@ impl TransactionBuilder {
     pub(crate) fn with_observed_head(context: Context, observed_head: ObservedHead) -> Self {
         Self {
             context,
-            seen_head: None,
+            seen_head_override: None,
             observed_head,
             movements: Movements::default(),
-            terms_by_nonce: BTreeMap::new(),
+            terms_indexes_by_nonce: BTreeMap::new(),
             supply_changes: BTreeMap::new(),
-            balances: BTreeMap::new(),
+            balances_by_party_and_asset: BTreeMap::new(),
             signers: BTreeSet::new(),
             notes: Vec::new(),
             reference_target: None,
@@ -84,7 +84,7 @@ impl TransactionBuilder {
     /// Makes the transaction valid only on a ledger whose log contains `head`. This overrides
     /// [`crate::ClientBuilder::sign_observed_head`], and applies to any number of signers.
     pub fn after_head(&mut self, head: &Head) -> &mut Self {
-        self.seen_head = Some(SeenHead { size: head.size, log_root: head.log_root });
+        self.seen_head_override = Some(SeenHead { size: head.size, log_root: head.log_root });
         self
     }
 
@@ -269,8 +269,8 @@ impl TransactionBuilder {
         if let Some(fault) = self.first_fault.take() {
             return Err(fault);
         }
-        let mut change = Vec::with_capacity(self.balances.len());
-        for ((party, asset), balance) in &self.balances {
+        let mut change = Vec::with_capacity(self.balances_by_party_and_asset.len());
+        for ((party, asset), balance) in &self.balances_by_party_and_asset {
             if balance.is_negative() && !self.has_grant(party, asset) {
                 let missing = checked_negate(*balance).ok_or(BuildFault::Overflow(*asset))?;
                 return Err(BuildFault::Short { party: *party, asset: *asset, missing });
@@ -284,10 +284,10 @@ impl TransactionBuilder {
         movements.outputs.extend(change);
         movements.supply = changes.map(|(asset, quantity)| SupplyChange { asset, quantity }).collect();
         let signers: Vec<Party> = self.signers.into_iter().collect();
-        let seen_head = self.seen_head.or(self.observed_head.for_signers(&signers));
+        let seen_head = self.seen_head_override.or(self.observed_head.head_if_single_signer(&signers));
         let body =
             Body { notes: self.notes, ..self.context.build_body(seen_head, signers, Intent::Movements(movements)) };
-        Prepared::check(body, &self.context.identity, &self.context.limits).map_err(BuildFault::from)
+        Prepared::validate_body(body, &self.context.identity, &self.context.limits).map_err(BuildFault::from)
     }
 
     fn has_grant(&self, party: &Party, asset: &AssetType) -> bool {
@@ -337,7 +337,7 @@ impl TransactionBuilder {
     }
 
     fn adjust_balance(&mut self, party: Party, asset: AssetType, quantity: Option<Quantity>) -> &mut Self {
-        let balance = self.balances.entry((party, asset)).or_default();
+        let balance = self.balances_by_party_and_asset.entry((party, asset)).or_default();
         match quantity.and_then(|quantity| balance.checked_add(quantity)) {
             Some(sum) => *balance = sum,
             None => return self.record_fault(BuildFault::Overflow(asset)),
@@ -358,7 +358,7 @@ impl TransactionBuilder {
     /// proposed together.
     fn add_terms(&mut self, terms: &Terms, action: TermsAction) -> &mut Self {
         let entries = &mut self.movements.terms;
-        let indices = self.terms_by_nonce.entry(terms.nonce).or_default();
+        let indices = self.terms_indexes_by_nonce.entry(terms.nonce).or_default();
         let is_same =
             |index: &usize| entries.get(*index).is_some_and(|entry| entry.action == action && entry.terms == *terms);
         let index = indices.iter().copied().find(is_same).unwrap_or(entries.len());

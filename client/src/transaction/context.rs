@@ -46,7 +46,7 @@ impl ObservedHead {
     /// Returns the ledger head to include in a transaction with these signers. Returns `None` unless there is exactly
     /// one signer, because counterparties on release 0.3.0 or earlier refuse to sign a transaction that includes a
     /// head.
-    pub(crate) fn for_signers(self, signers: &[Party]) -> Option<SeenHead> {
+    pub(crate) fn head_if_single_signer(self, signers: &[Party]) -> Option<SeenHead> {
         self.0.filter(|_| signers.len() == 1)
     }
 }

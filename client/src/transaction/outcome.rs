@@ -93,7 +93,7 @@ impl Outcome {
 
     /// Returns the token for resolving the outcome if the transaction needs new signatures to satisfy a signing policy.
     /// The outcome stays unknown until the signer signs with its current keys or the transaction expires.
-    pub(crate) fn token_awaiting_signature(&self) -> Option<&Unresolved> {
+    pub(crate) fn resolution_token_if_unauthorised(&self) -> Option<&Unresolved> {
         if let Self::Unknown { token, .. } = self { self.is_unauthorised().then_some(token) } else { None }
     }
 
@@ -167,7 +167,7 @@ pub(crate) const fn spent_input(rejection: &Rejection) -> Option<OutputId> {
 #[derive(Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Unresolved {
     /// The encoded transactions of the submission, which is a single transaction or an atomic group.
-    pub(crate) transactions: Vec<Vec<u8>>,
+    pub(crate) encoded_transactions: Vec<Vec<u8>>,
     pub(crate) ids: Vec<TransactionId>,
     /// The index of the unresolved transaction within its submission.
     pub(crate) transaction_index: u32,
@@ -177,7 +177,7 @@ pub struct Unresolved {
 impl Unresolved {
     pub(crate) fn from_submission(submission: &SignedSubmission, member: usize) -> Self {
         Self {
-            transactions: submission.transactions.iter().map(|bytes| bytes.to_vec()).collect(),
+            encoded_transactions: submission.encoded_transactions.iter().map(|bytes| bytes.to_vec()).collect(),
             ids: submission.ids.clone(),
             transaction_index: u32::try_from(member).expect("groups are small"),
             valid_until: submission.valid_until,
@@ -191,7 +191,7 @@ impl Unresolved {
 
     pub(crate) fn submission(&self) -> SignedSubmission {
         SignedSubmission {
-            transactions: self.transactions.iter().map(|bytes| Bytes::copy_from_slice(bytes)).collect(),
+            encoded_transactions: self.encoded_transactions.iter().map(|bytes| Bytes::copy_from_slice(bytes)).collect(),
             ids: self.ids.clone(),
             valid_until: self.valid_until,
         }
@@ -200,7 +200,7 @@ impl Unresolved {
     /// Returns whether the transaction is an accepted swap that still has the all-zero placeholder for the other
     /// party's signature.
     pub(crate) fn is_missing_a_signature(&self) -> bool {
-        let [only] = self.transactions.as_slice() else { return false };
+        let [only] = self.encoded_transactions.as_slice() else { return false };
         ReceivedTransaction::decode(only)
             .is_ok_and(|received| received.authorizations().any(|it| *it == SIGNATURE_PLACEHOLDER))
     }
@@ -210,13 +210,15 @@ impl Unresolved {
     pub(crate) fn has_valid_signatures(&self) -> bool {
         let is_valid =
             |received: ReceivedTransaction| received.signatures_to_verify().all(|(_, claim)| claim.is_valid());
-        self.transactions.iter().all(|bytes| ReceivedTransaction::decode(bytes).is_ok_and(is_valid))
+        self.encoded_transactions.iter().all(|bytes| ReceivedTransaction::decode(bytes).is_ok_and(is_valid))
     }
 
     /// Returns the transaction's signers or, for a policy change, the party whose policy changes.
     pub(crate) fn signers(&self) -> Vec<ledger::Party> {
-        let decoded_transaction =
-            self.transactions.get(self.transaction_index()).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        let decoded_transaction = self
+            .encoded_transactions
+            .get(self.transaction_index())
+            .and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
         let Some(decoded_transaction) = decoded_transaction else { return Vec::new() };
         decoded_transaction
             .policy_change()
@@ -258,7 +260,7 @@ impl Unresolved {
     /// If the bytes are not a valid encoded token.
     pub fn decode(bytes: &[u8]) -> std::io::Result<Self> {
         let token = Self::try_from_slice(bytes)?;
-        if token.transaction_index() >= token.ids.len() || token.ids.len() != token.transactions.len() {
+        if token.transaction_index() >= token.ids.len() || token.ids.len() != token.encoded_transactions.len() {
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, "not an unresolved transaction"));
         }
         Ok(token)
@@ -274,7 +276,7 @@ impl std::fmt::Debug for Unresolved {
 /// The signed transactions of one submission: a single transaction, or an atomic group in order.
 #[derive(Debug, Clone)]
 pub(crate) struct SignedSubmission {
-    pub(crate) transactions: Vec<Bytes>,
+    pub(crate) encoded_transactions: Vec<Bytes>,
     pub(crate) ids: Vec<TransactionId>,
     /// The latest expiry among the submission's transactions.
     pub(crate) valid_until: LogTime,
@@ -283,23 +285,23 @@ pub(crate) struct SignedSubmission {
 impl SignedSubmission {
     pub(crate) fn from_transactions(members: &[SignedTransaction]) -> Self {
         Self {
-            transactions: members.iter().map(|member| member.bytes().clone()).collect(),
+            encoded_transactions: members.iter().map(|member| member.bytes().clone()).collect(),
             ids: members.iter().map(SignedTransaction::id).collect(),
             valid_until: members.iter().map(SignedTransaction::valid_until).max().unwrap_or_default(),
         }
     }
 
-    pub(crate) fn last_transaction_token(&self) -> Unresolved {
-        Unresolved::from_submission(self, self.transactions.len() - 1)
+    pub(crate) fn last_transaction_resolution_token(&self) -> Unresolved {
+        Unresolved::from_submission(self, self.encoded_transactions.len() - 1)
     }
 
     pub(crate) fn size_bytes(&self) -> usize {
-        self.transactions.iter().map(Bytes::len).sum()
+        self.encoded_transactions.iter().map(Bytes::len).sum()
     }
 
     /// Returns one outcome per transaction, by calling `outcome` with each transaction's index.
     pub(crate) fn map_outcomes(&self, outcome: impl Fn(usize) -> Outcome) -> Vec<Outcome> {
-        (0..self.transactions.len()).map(outcome).collect()
+        (0..self.encoded_transactions.len()).map(outcome).collect()
     }
 
     /// Returns each transaction's outcome after the last submission attempt failed with `problem`. The outcome is

@@ -71,7 +71,7 @@ impl SignatureFault {
 
 impl Prepared {
     /// Runs stateless validation on `body`, except for the signature checks.
-    pub(crate) fn check(body: Body, identity: &LedgerIdentity, limits: &Limits) -> Result<Self, Rejection> {
+    pub(crate) fn validate_body(body: Body, identity: &LedgerIdentity, limits: &Limits) -> Result<Self, Rejection> {
         let signatures = vec![Signature::from_bytes([0; SIGNATURE_BYTES]); body.signers.len()];
         let (received, unsigned_bytes) = ReceivedTransaction::encode(Transaction { body, signatures });
         check::check_structure(&received, identity, limits)?;
@@ -86,7 +86,7 @@ impl Prepared {
         let decoded_transaction = ReceivedTransaction::decode(bytes).ok().filter(|it| it.policy_change().is_none())?;
         let body = &decoded_transaction.transaction().body;
         let identity = LedgerIdentity { cluster: body.cluster, group: body.group };
-        let mut prepared = Self::check(body.clone(), &identity, limits).ok()?;
+        let mut prepared = Self::validate_body(body.clone(), &identity, limits).ok()?;
         for (party, authorization) in body.signers.iter().zip(decoded_transaction.authorizations()) {
             prepared = prepared.add_authorization(*party, authorization.into_owned()).ok()?;
         }
@@ -130,8 +130,11 @@ impl Prepared {
         };
         signers.sort_unstable();
         signers.dedup();
-        let body = Body { notes, ..context.build_body(head.for_signers(&signers), signers, Intent::Command(command)) };
-        Self::check(body, &context.identity, &context.limits)
+        let body = Body {
+            notes,
+            ..context.build_body(head.head_if_single_signer(&signers), signers, Intent::Command(command))
+        };
+        Self::validate_body(body, &context.identity, &context.limits)
     }
 
     /// Decodes the output of [`Self::canonical_bytes`], and validates it for the ledger of `context`.
@@ -140,7 +143,7 @@ impl Prepared {
     /// If the bytes are not exactly one body, or it breaks a rule.
     pub fn decode(bytes: &[u8], context: &Context) -> Result<Self, Rejection> {
         let body = borsh::from_slice(bytes).map_err(|_reason| Rejection::Malformed {})?;
-        Self::check(body, &context.identity, &context.limits)
+        Self::validate_body(body, &context.identity, &context.limits)
     }
 
     /// The transaction's identifier.
@@ -367,7 +370,7 @@ pub fn group(members: Vec<Prepared>, limits: &Limits) -> Result<Vec<Prepared>, B
         let body = Body { atomic: Some(group), ..member.body };
         let identity = LedgerIdentity { cluster: body.cluster, group: body.group };
         // the group's identifier makes the body longer, so check the size again
-        Prepared::check(body, &identity, limits).map_err(BuildFault::from)
+        Prepared::validate_body(body, &identity, limits).map_err(BuildFault::from)
     };
     members.into_iter().map(bind).collect()
 }

@@ -39,7 +39,7 @@ const CHANGE_POSITIONS_MAX: usize = 128;
 pub struct SwapShare {
     party: Party,
     /// The positions that the party spends, and the grants that it references.
-    funds: Vec<(Origin, Contract)>,
+    positions_and_grants: Vec<(Origin, Contract)>,
     /// The positions into which the party wants its change split.
     change_positions: Vec<(AssetType, Quantity)>,
     references: Vec<SettlementReference>,
@@ -55,7 +55,7 @@ impl SwapShare {
         references: Vec<SettlementReference>,
     ) -> Self {
         let funds = funds.into_iter().map(|output| (output.origin, output.contract)).collect();
-        Self { party, funds, change_positions: Vec::new(), references }
+        Self { party, positions_and_grants: funds, change_positions: Vec::new(), references }
     }
 
     pub(crate) fn with_change_positions(self, change_positions: Vec<(AssetType, Quantity)>) -> Self {
@@ -69,7 +69,7 @@ impl SwapShare {
         for reference in &self.references {
             transaction.reference(self.party, reference.clone());
         }
-        for (origin, contract) in &self.funds {
+        for (origin, contract) in &self.positions_and_grants {
             let log_position = Place { sequence: Sequence::default(), index: origin.index };
             let output = LiveOutput {
                 id: origin.output_id(contract),
@@ -93,7 +93,7 @@ pub struct SwapOffer {
     raft_group: u16,
     valid_until: LogTime,
     terms: Terms,
-    contribution: SwapShare,
+    offering_party_share: SwapShare,
 }
 
 /// The response to an offer: the complete transaction, signed by the accepting party. The offering party can sign and
@@ -111,7 +111,8 @@ impl SwapOffer {
     /// If the terms break a rule, or are not between the offering party and exactly one counterparty.
     pub fn new(context: &Context, terms: Terms, share: SwapShare) -> Result<Self, SwapFault> {
         let (cluster, group) = (context.identity.cluster, context.identity.group);
-        let offer = Self { cluster, raft_group: group, valid_until: context.valid_until, terms, contribution: share };
+        let offer =
+            Self { cluster, raft_group: group, valid_until: context.valid_until, terms, offering_party_share: share };
         offer.check(context)?;
         Ok(offer)
     }
@@ -125,13 +126,13 @@ impl SwapOffer {
     /// Returns the party that makes the offer.
     #[must_use]
     pub const fn party(&self) -> Party {
-        self.contribution.party
+        self.offering_party_share.party
     }
 
     /// The offering party's references for the swap.
     #[must_use]
     pub fn references(&self) -> &[SettlementReference] {
-        &self.contribution.references
+        &self.offering_party_share.references
     }
 
     /// The offer's expiry. The swap cannot commit at or after this log time.
@@ -150,10 +151,10 @@ impl SwapOffer {
             return Err(SwapFault::NotAsAgreed("the offer is for another ledger"));
         }
         check_terms(&self.terms, &context.limits).map_err(BuildFault::from)?;
-        let counterparty = other_party(&self.terms, &self.party())?;
+        let counterparty = sole_counterparty(&self.terms, &self.party())?;
         let is_own =
             |contract: &Contract| !matches!(contract, Contract::Allocation(_)) && contract.holder() == self.party();
-        if !self.contribution.funds.iter().all(|(_, contract)| is_own(contract)) {
+        if !self.offering_party_share.positions_and_grants.iter().all(|(_, contract)| is_own(contract)) {
             return Err(SwapFault::NotAsAgreed(
                 "the offer contributes an output that is not a position or grant of the offering party",
             ));
@@ -172,7 +173,7 @@ impl SwapOffer {
         self.check_acceptable(context, agreed, &share.party)?;
         let mut transaction = TransactionBuilder::new(Context { valid_until: self.valid_until, ..*context });
         transaction.settle(agreed, &[]);
-        let shares = [&self.contribution, share];
+        let shares = [&self.offering_party_share, share];
         shares.iter().for_each(|share| share.add_to(&mut transaction));
         for SwapShare { party, change_positions, .. } in shares {
             for (asset, quantity) in change_positions {
@@ -203,8 +204,8 @@ impl SwapOffer {
     /// counterparty's signature is invalid.
     pub fn verify(&self, context: &Context, acceptance: &SwapAcceptance) -> Result<Prepared, SwapFault> {
         let counterparty = self.check(context)?;
-        check::check_before_signing(&acceptance.body, self, &self.contribution)?;
-        let prepared_transaction = Prepared::check(acceptance.body.clone(), &context.identity, &context.limits);
+        check::check_before_signing(&acceptance.body, self, &self.offering_party_share)?;
+        let prepared_transaction = Prepared::validate_body(acceptance.body.clone(), &context.identity, &context.limits);
         Ok(prepared_transaction
             .map_err(BuildFault::from)?
             .add_authorization(counterparty, acceptance.authorization.clone())?)
@@ -255,7 +256,8 @@ impl SwapAcceptance {
             // positions.
             change_positions.clear();
         }
-        let share = SwapShare { party, funds, change_positions, references: vec![reference.clone()] };
+        let share =
+            SwapShare { party, positions_and_grants: funds, change_positions, references: vec![reference.clone()] };
         let context = Context { valid_until: self.body.valid_until, ..*context };
         SwapOffer::new(&context, terms.clone(), share)?.verify(&context, self)
     }
@@ -273,7 +275,7 @@ impl SwapAcceptance {
         let signatures = vec![Signature::from_bytes([0; SIGNATURE_BYTES]); self.body.signers.len()];
         let (received, bytes) = ReceivedTransaction::encode(Transaction { body: self.body.clone(), signatures });
         Unresolved {
-            transactions: vec![bytes],
+            encoded_transactions: vec![bytes],
             ids: vec![received.id()],
             transaction_index: 0,
             valid_until: self.body.valid_until,
@@ -288,7 +290,7 @@ impl SwapAcceptance {
 }
 
 /// Returns the counterparty of `party`. Fails unless the terms are between `party` and exactly one other party.
-pub(crate) fn other_party(terms: &Terms, party: &Party) -> Result<Party, SwapFault> {
+pub(crate) fn sole_counterparty(terms: &Terms, party: &Party) -> Result<Party, SwapFault> {
     let mut other_parties = terms.parties();
     match (other_parties.remove(party), other_parties.pop_first()) {
         (true, Some(counterparty)) if other_parties.is_empty() => Ok(counterparty),

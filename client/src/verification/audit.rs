@@ -228,14 +228,14 @@ pub fn replay_batch(record: &BatchRecord, replay: &mut Replay) -> Result<Replaye
         record,
         precheck_batches([record]).pop().expect("one record has one result"),
         replay,
-        RollbackMode::Never,
+        BatchRollbackMode::Never,
     )
     .map(|(replayed, _)| replayed)
 }
 
 /// Whether a refuted batch must leave the replay state unchanged.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum RollbackMode {
+enum BatchRollbackMode {
     /// A refuted batch may leave some of its chunks applied to the replay.
     Never,
     /// A refuted batch leaves the replay unchanged. This requires collecting the evidence of a large batch twice.
@@ -248,7 +248,7 @@ fn replay_prechecked_batch(
     record: &BatchRecord,
     prechecked: Result<PrecheckedBatch, TestimonyFault>,
     replay: &mut Replay,
-    rollback: RollbackMode,
+    rollback: BatchRollbackMode,
 ) -> Result<(Replayed, u64), AuditFault> {
     let batch = record.head.batch;
     let prechecked = prechecked.map_err(|source| AuditFault::Record { batch, source })?;
@@ -258,7 +258,7 @@ fn replay_prechecked_batch(
     let before = *replay.frontier();
     let is_split = record.records.len() > checker::collect::CHUNK_TRANSACTIONS_MAX;
     let single_chunk =
-        (rollback == RollbackMode::OnFault && is_split).then(|| prechecked.clone().into_single_chunk(replay));
+        (rollback == BatchRollbackMode::OnFault && is_split).then(|| prechecked.clone().into_single_chunk(replay));
     let chunks = prechecked.into_chunks(replay);
     for chunk in single_chunk.as_ref().unwrap_or(&chunks) {
         replay.accept_collected(chunk).map_err(|finding| match replay.archive_fault() {
@@ -407,7 +407,9 @@ impl Client {
         let mut reader = EvidenceReader::new(self, options.nodes.keys.len());
         reader.replay_up_to(last_batch, &mut replay, &mut on_accepted).await?;
         let mut problems = Vec::new();
-        let head = self.find_covering_head(options, trust.map(Trust::newest), replay.frontier(), &mut problems).await?;
+        let head = self
+            .find_head_covering_frontier(options, trust.map(Trust::newest), replay.frontier(), &mut problems)
+            .await?;
         let range = (resumed_at.unwrap_or(1), last_batch);
         let history = ReplayedHistory {
             batches: &replayed_batches,
@@ -415,11 +417,11 @@ impl Client {
             trust,
             has_later_batches: last_batch < newest,
             current_provers: None,
-            segment_end: None,
+            segment_last_batch: None,
         };
         let AttestationResults {
-            mut audit,
-            signature_attested_batch_count: with_signatures,
+            partial_audit_summary: mut audit,
+            batch_count_with_attested_signatures: with_signatures,
             superseded_verdicts: superseded,
             unresolved_verdicts: unresolved,
             unattested_batches: unattested,
@@ -439,7 +441,7 @@ impl Client {
         let EvidenceReader {
             verified_signature_count: signatures,
             false_responses,
-            client_ordered_transaction_count: client_ordered_transactions,
+            confirmed_seen_head_count: client_ordered_transactions,
             ..
         } = reader;
         Ok(AuditReport {
@@ -506,7 +508,7 @@ impl Client {
             return first_response;
         }
         for _ in 1..self.endpoint_count() {
-            self.fail_over_from(self.current_endpoint_position());
+            self.fail_over_from(self.endpoint_cursor());
             match request().await {
                 Ok(response) if is_acceptable(&response) => return Ok(response),
                 Err(problem) if is_final(&problem) => break,
@@ -518,7 +520,7 @@ impl Client {
 
     /// Returns a head that enough trusted nodes signed and whose log contains the frontier `end`, or `None` if there is
     /// no such head.
-    async fn find_covering_head(
+    async fn find_head_covering_frontier(
         &self,
         options: &AuditOptions,
         known_head: Option<&SignedHead>,
@@ -576,7 +578,7 @@ impl Client {
             if last_response.as_ref().is_ok_and(|signed| signed.head.batch >= batch && options.nodes.signed(signed)) {
                 break;
             }
-            self.fail_over_from(self.current_endpoint_position());
+            self.fail_over_from(self.endpoint_cursor());
             sleep(std::time::Duration::from_millis(200)).await;
         }
         last_response

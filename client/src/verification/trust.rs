@@ -43,12 +43,12 @@ pub struct Trust {
     /// The retired node and prover keys, oldest first.
     retired_keys: Vec<RetiredKeys>,
     /// The governor-signed changes applied so far, or `None` on a ledger without governors.
-    applied_changes: Option<AppliedChanges>,
+    applied_governed_changes: Option<AppliedGovernedChanges>,
     restores: Vec<ApprovedRestore>,
     newest_head: SignedHead,
     /// The heads that were seen during offline verification and still need a consistency proof against the newest
     /// trusted head, in the order in which they were seen.
-    uncompared_heads: Vec<SignedHead>,
+    heads_awaiting_consistency_proof: Vec<SignedHead>,
     conflict: Option<HeadConflict>,
     /// Conflicts between heads that were resolved by a restore or explicitly accepted by the user. They are retained as
     /// evidence.
@@ -57,14 +57,14 @@ pub struct Trust {
 
 /// The hashes of the governor-signed changes applied so far, and the settings from the latest change.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize)]
-struct AppliedChanges {
-    hashes: Vec<Hash>,
-    prepared_at: LogTime,
+struct AppliedGovernedChanges {
+    change_hashes: Vec<Hash>,
+    last_change_prepared_at: LogTime,
     /// The epoch that started when the latest governor-signed change took effect.
     epoch: u64,
     /// The highest epoch that the ledger can reach without another governor-signed change. The limit allows one epoch
     /// for each node that has been approved to join, because every join starts a new epoch.
-    epoch_max: u64,
+    approved_epoch_max: u64,
     incarnation: [u8; 16],
     history_retention_ms: Option<u64>,
 }
@@ -101,7 +101,7 @@ impl Trust {
     }
 
     fn change_hashes(&self) -> &[Hash] {
-        self.applied_changes.as_ref().map_or(&[], |applied_changes| &applied_changes.hashes)
+        self.applied_governed_changes.as_ref().map_or(&[], |applied_changes| &applied_changes.change_hashes)
     }
 
     /// The retired node and prover quorums, each with the last epoch for which they are trusted.

@@ -108,7 +108,7 @@ pub trait Archive: Debug + Send + Sync {
 
 /// A function that opens an [`Archive`]. The first argument is the directory for working files. The optional second
 /// argument is a saved archive, which supplies the initial content and is left unchanged.
-pub type OpenArchive = fn(&Path, Option<&Path>) -> io::Result<Arc<dyn Archive>>;
+pub type OpenArchiveFn = fn(&Path, Option<&Path>) -> io::Result<Arc<dyn Archive>>;
 
 /// A replay's handle to its archive. After the archive's first failure, lookup results are no longer trusted.
 #[derive(Debug, Clone)]
@@ -116,16 +116,18 @@ pub(crate) struct ArchiveHandle {
     pub(crate) archive: Arc<dyn Archive>,
     pub(crate) archive_threshold_rows: usize,
     /// The number of rows that stayed in memory after history was last moved to the archive.
-    pub(crate) resident_row_count: usize,
+    pub(crate) row_count_after_last_flush: usize,
     /// The number of times that history was flushed from memory to the archive. Loading a saved archive counts as one
     /// flush.
     pub(crate) flush_count: u64,
-    pub(crate) fault: OnceLock<String>,
+    pub(crate) first_fault_message: OnceLock<String>,
 }
 
 impl ArchiveHandle {
     /// Returns the value of `result`. On an error, records the failure and returns `None`.
     pub(crate) fn ok_or_record_fault<T>(&self, result: io::Result<T>) -> Option<T> {
-        result.map_err(|fault| self.fault.get_or_init(|| format!("the replay's archive failed: {fault}"))).ok()
+        result
+            .map_err(|fault| self.first_fault_message.get_or_init(|| format!("the replay's archive failed: {fault}")))
+            .ok()
     }
 }

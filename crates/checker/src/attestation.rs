@@ -22,7 +22,7 @@ use crate::verdict::{Finding, Verdict};
 pub const ATTESTATION_VERSION: u16 = 1;
 /// The maximum number of batches in one attestation. It is bounded because a verifier holds all their evidence in
 /// memory.
-pub const BATCHES_MAX: usize = 1_024;
+pub const BATCHES_PER_ATTESTATION_MAX: usize = 1_024;
 /// The first version of the checker that verifies the signatures of transactions.
 const FIRST_VERSION_VERIFYING_SIGNATURES: u16 = 2;
 
@@ -249,7 +249,11 @@ impl Statement {
         let batches = last_batch.checked_sub(*first_batch).and_then(|more| more.checked_add(1));
         let count = u64::try_from(evidence.len()).ok();
         let frontiers_match_range = first_batch.checked_sub(1) == Some(before.batch) && after.batch == *last_batch;
-        if batches.is_none() || batches != count || evidence.len() > BATCHES_MAX || !frontiers_match_range {
+        if batches.is_none()
+            || batches != count
+            || evidence.len() > BATCHES_PER_ATTESTATION_MAX
+            || !frontiers_match_range
+        {
             return Err(AttestationFault::Run { first: *first_batch, last: *last_batch });
         }
         Ok(())
@@ -380,7 +384,7 @@ pub fn verify_chain(
 ///
 /// # Errors
 /// Fewer than `required` trusted provers agree.
-pub fn verify_agreement(
+pub fn verify_prover_agreement(
     batch: u64,
     attestations: &[Attestation],
     trusted: &[Party],

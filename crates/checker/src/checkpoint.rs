@@ -14,7 +14,7 @@ use crate::frontier::Frontier;
 use crate::replay::Replay;
 use crate::state::{Snapshot, SnapshotFault};
 
-pub use stream::{InMemoryCheckpoint, read, write};
+pub use stream::{InMemoryCheckpoint, read, write_checkpoint};
 
 const HASH_DOMAIN: &[u8; 16] = b"seriatim replay.";
 
@@ -81,7 +81,7 @@ impl ReplayCheckpoint {
     /// Decodes a checkpoint, loading all of it into memory.
     ///
     /// # Errors
-    /// If the bytes are not what [`Self::to_bytes`] or [`write()`] wrote.
+    /// If the bytes are not what [`Self::to_bytes`] or [`write_checkpoint()`] wrote.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, CopyFault> {
         let mut facts = Vec::new();
         let read = stream::parse_checkpoint(bytes, |part| {

@@ -40,9 +40,9 @@ pub struct TransactionClaims {
     pub response_stamp: Option<Sequence>,
     /// The log position at which each consumed output was created, in the order of the transaction's inputs. For a
     /// command, the inputs are the outputs that the ledger selected.
-    pub inputs_created_at: Vec<Sequence>,
+    pub input_creation_log_positions: Vec<Sequence>,
     /// The outputs that a command consumed. Empty for other transactions, which list their inputs explicitly.
-    pub selected_inputs: Vec<(Origin, Contract)>,
+    pub ledger_selected_inputs: Vec<(Origin, Contract)>,
 }
 
 /// The unverified data that a node reports about one batch: its head, transactions and outcomes.
@@ -95,13 +95,14 @@ impl BatchClaims {
                 .filter(|decoded_transaction| decoded_transaction.id() == outcome_record.transaction);
             let decoded_transaction = decoded_transaction.ok_or(TestimonyFault::Member(outcome_record.sequence))?;
             let record = outcome_record.clone();
-            let (created_at, chosen) = consumed_outputs(&record, &decoded_transaction, &mut creators, &mut commands)?;
+            let (created_at, chosen) =
+                take_consumed_output_details(&record, &decoded_transaction, &mut creators, &mut commands)?;
             transactions.push(TransactionClaims {
                 record,
                 transaction: decoded_transaction,
                 response_stamp: None,
-                inputs_created_at: created_at,
-                selected_inputs: chosen,
+                input_creation_log_positions: created_at,
+                ledger_selected_inputs: chosen,
             });
         }
         if creators.next().is_some() || commands.next().is_some() {
@@ -120,7 +121,7 @@ impl BatchClaims {
 /// Returns the log positions at which a committed transaction's inputs were created and, for a command, the inputs
 /// themselves.
 #[expect(clippy::type_complexity, reason = "two fields of `TransactionClaims`")]
-fn consumed_outputs<'a>(
+fn take_consumed_output_details<'a>(
     record: &OutcomeRecord,
     received: &ReceivedTransaction,
     creators: &mut impl Iterator<Item = &'a Sequence>,
@@ -159,12 +160,12 @@ pub const CHUNK_TRANSACTIONS_MAX: usize = 200;
 /// Builds the evidence chunks of a batch, which must be the next batch that `replay` expects.
 #[must_use]
 pub fn chunks(batch_claims: &BatchClaims, replay: &Replay) -> Vec<Chunk> {
-    chunks_with_limit(batch_claims, replay, CHUNK_TRANSACTIONS_MAX)
+    build_chunks_with_limit(batch_claims, replay, CHUNK_TRANSACTIONS_MAX)
 }
 
 /// Builds the evidence chunks of a batch like [`chunks`], with `transactions_max` as the chunk size limit.
 #[must_use]
-pub fn chunks_with_limit(batch_claims: &BatchClaims, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
+pub fn build_chunks_with_limit(batch_claims: &BatchClaims, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
     let collected = collect_chunks_with_limit(batch_claims.clone(), &[], replay, transactions_max);
     collected.into_iter().map(|collected| collected.chunk).collect()
 }
@@ -191,7 +192,7 @@ pub(crate) fn collect_chunks_with_limit(
         configuration_change: change,
         state: replay.state(),
         ledger_identity: replay.identity(),
-        fates_by_output: IdMap::default(),
+        statuses_by_output: IdMap::default(),
         frontier: *replay.frontier(),
         merkle_log: replay.log().clone(),
     };
@@ -246,7 +247,7 @@ struct ChunkBuilder<'a> {
     ledger_identity: (ledger::ClusterId, u16),
     /// The status of each output that earlier chunks of this batch touched, according to the outcomes that the node
     /// reported.
-    fates_by_output: IdMap<OutputId, Fate>,
+    statuses_by_output: IdMap<OutputId, Fate>,
     frontier: Frontier,
     merkle_log: merkle::MerkleFrontier,
 }
@@ -255,7 +256,7 @@ struct ChunkBuilder<'a> {
 /// first `input_count` read outputs are inputs, and the rest are reference inputs.
 #[derive(Default)]
 struct TransactionOutputIndexes {
-    read_indexes: Vec<usize>,
+    input_and_reference_indexes: Vec<usize>,
     input_count: usize,
     created_indexes: Vec<usize>,
 }
@@ -280,7 +281,7 @@ impl ChunkBuilder<'_> {
             transactions.iter().map(count_touched_outputs).fold(0_usize, usize::saturating_add),
         );
         let mut prior_states = self.state.look_up_outputs(transactions.iter().flat_map(declared_inputs)).into_iter();
-        let partial_groups = self.partly_sequenced_groups(&transactions);
+        let partial_groups = self.incomplete_atomic_groups(&transactions);
         let mut created_id_lists = precomputed.iter().map(|it| it.created_output_ids.as_slice());
         let entry = |claims| {
             self.build_entry(
@@ -316,9 +317,12 @@ impl ChunkBuilder<'_> {
         listing: &mut TouchedOutputs,
         prior_states: &mut impl Iterator<Item = (OutputId, Fate)>,
     ) -> Entry {
-        let TransactionOutputIndexes { read_indexes: declared, input_count: inputs, created_indexes: created } =
-            self.add_touched_outputs(&claims, created_ids, listing, prior_states);
-        let observations = implied_input_states(&claims, inputs, declared.len());
+        let TransactionOutputIndexes {
+            input_and_reference_indexes: declared,
+            input_count: inputs,
+            created_indexes: created,
+        } = self.add_touched_outputs(&claims, created_ids, listing, prior_states);
+        let observations = infer_input_states_from_outcome(&claims, inputs, declared.len());
         let TransactionClaims { record, transaction: received, response_stamp: responded, .. } = claims;
         if record.outcome.is_committed() {
             let spender = record.transaction;
@@ -352,7 +356,7 @@ impl ChunkBuilder<'_> {
         match (&claims.transaction.transaction().body.intent, &claims.record.outcome) {
             (Intent::Movements(Movements { inputs, outputs, .. }), _) => {
                 slots.input_count = inputs.len();
-                slots.read_indexes = declared_inputs(claims)
+                slots.input_and_reference_indexes = declared_inputs(claims)
                     .zip(prior_states)
                     .map(|((origin, contract), prior_states)| listing.add(self, prior_states, origin, contract))
                     .collect();
@@ -362,12 +366,12 @@ impl ChunkBuilder<'_> {
                     .collect();
             }
             (Intent::Command(command), RecordedOutcome::Committed { chosen }) => {
-                let reported_inputs = claims.selected_inputs.iter().zip(chosen);
+                let reported_inputs = claims.ledger_selected_inputs.iter().zip(chosen);
                 let consumed_inputs =
                     reported_inputs.filter(|((origin, contract), id)| origin.output_id(contract) == **id);
-                let mut positions = Vec::with_capacity(claims.selected_inputs.len());
+                let mut positions = Vec::with_capacity(claims.ledger_selected_inputs.len());
                 for ((origin, contract), _) in consumed_inputs {
-                    slots.read_indexes.push(listing.add(
+                    slots.input_and_reference_indexes.push(listing.add(
                         self,
                         self.state.look_up_output(origin, contract),
                         origin,
@@ -375,7 +379,7 @@ impl ChunkBuilder<'_> {
                     ));
                     positions.extend(as_position(contract));
                 }
-                slots.input_count = slots.read_indexes.len();
+                slots.input_count = slots.input_and_reference_indexes.len();
                 let outputs = commands::created_outputs(command, &positions).unwrap_or_default();
                 let new_outputs = commands::outputs_with_origins(id, &outputs);
                 slots.created_indexes = new_outputs
@@ -426,7 +430,7 @@ impl ChunkBuilder<'_> {
     fn record_chunk_effects(&mut self, touched_outputs: &TouchedOutputs) -> UnspentDigest {
         let mut unspent = self.frontier.unspent;
         for output in &touched_outputs.outputs {
-            self.fates_by_output.insert(output.id, output.after);
+            self.statuses_by_output.insert(output.id, output.after);
             match (output.before.is_live(), output.after.is_live()) {
                 (true, false) => unspent.remove(&output.id),
                 (false, true) => unspent.insert(&output.id),
@@ -438,7 +442,7 @@ impl ChunkBuilder<'_> {
 
     /// Finds the atomic groups of which only some members are among `transactions`, and returns each such group's full
     /// member list.
-    fn partly_sequenced_groups(&self, transactions: &[TransactionClaims]) -> Vec<Vec<TransactionId>> {
+    fn incomplete_atomic_groups(&self, transactions: &[TransactionClaims]) -> Vec<Vec<TransactionId>> {
         if self.atomic_groups.is_empty() {
             return Vec::new();
         }
@@ -456,7 +460,11 @@ impl ChunkBuilder<'_> {
 /// Returns the state that a transaction observed for each input and reference input, as implied by its reported
 /// outcome. A commit implies that the inputs were unspent, and a rejection may identify a spent or unknown input. All
 /// other elements are `None`.
-fn implied_input_states(claims: &TransactionClaims, inputs: usize, declared_count: usize) -> Vec<Option<Fate>> {
+fn infer_input_states_from_outcome(
+    claims: &TransactionClaims,
+    inputs: usize,
+    declared_count: usize,
+) -> Vec<Option<Fate>> {
     let observation = |position: usize| match &claims.record.outcome {
         RecordedOutcome::Rejected(Rejection::InputSpent { input, winner, .. }) if usize::from(*input) == position => {
             Some(Fate::Spent { by: *winner })
@@ -465,7 +473,7 @@ fn implied_input_states(claims: &TransactionClaims, inputs: usize, declared_coun
             Some(Fate::Absent)
         }
         RecordedOutcome::Committed { .. } if position < inputs => {
-            claims.inputs_created_at.get(position).map(|created_at| Fate::Live { created_at: *created_at })
+            claims.input_creation_log_positions.get(position).map(|created_at| Fate::Live { created_at: *created_at })
         }
         RecordedOutcome::Rejected(_) | RecordedOutcome::Committed { .. } => None,
     };
@@ -489,7 +497,7 @@ impl TouchedOutputs {
     ) -> usize {
         let touched_outputs = &mut self.outputs;
         *self.indexes_by_id.entry(id).or_insert_with(|| {
-            let before = collector.fates_by_output.get(&id).copied().unwrap_or(prior_state);
+            let before = collector.statuses_by_output.get(&id).copied().unwrap_or(prior_state);
             touched_outputs.push(Touched { id, origin: *origin, contract: *contract, before, after: before });
             touched_outputs.len().saturating_sub(1)
         })

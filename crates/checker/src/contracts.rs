@@ -131,7 +131,7 @@ impl ContractStore {
     }
 
     /// Returns whether the contract in `slot` matches `contract` in every field except the interned parties and asset.
-    pub(crate) fn inline_fields_match(&self, slot: ContractSlot, contract: &Contract) -> bool {
+    pub(crate) fn non_interned_fields_match(&self, slot: ContractSlot, contract: &Contract) -> bool {
         match (slot, contract) {
             (ContractSlot::Position(slot), Contract::Position(position)) => {
                 self.positions.get(slot).is_some_and(|stored| stored.quantity == position.quantity)
@@ -149,11 +149,11 @@ impl ContractStore {
 
     /// Returns whether `slot` holds exactly this contract.
     pub(crate) fn matches(&self, slot: ContractSlot, contract: &Contract) -> bool {
-        self.inline_fields_match(slot, contract) && self.interned_fields_match(slot, contract)
+        self.non_interned_fields_match(slot, contract) && self.interned_fields_match(slot, contract)
     }
 
     /// Returns whether the interned parties and asset of the contract in `slot` match `contract`. Call this method only
-    /// after [`Self::inline_fields_match`] has returned true.
+    /// after [`Self::non_interned_fields_match`] has returned true.
     pub(crate) fn interned_fields_match(&self, slot: ContractSlot, contract: &Contract) -> bool {
         let asset_and_party_match = |asset: u32, expected_asset: &AssetType, party: u32, expected_party: &Party| {
             self.assets.get(asset) == Some(expected_asset) && self.parties.get(party) == Some(expected_party)
@@ -212,17 +212,20 @@ impl ContractStore {
 struct Interner<T> {
     indexes_by_value: IdMap<T, u32>,
     /// Each interned value, with its reference count.
-    values: Slab<(T, u32)>,
+    values_with_reference_counts: Slab<(T, u32)>,
 }
 
 impl<T: Copy + Eq + Hash> Interner<T> {
     fn new(seed: u64) -> Self {
-        Self { indexes_by_value: IdMap::with_hasher(NameHashing::with_seed(seed)), values: Slab::default() }
+        Self {
+            indexes_by_value: IdMap::with_hasher(NameHashing::with_seed(seed)),
+            values_with_reference_counts: Slab::default(),
+        }
     }
 
     /// Returns the index of `value`, inserting the value if it is new, and increments its reference count.
     fn intern(&mut self, value: &T) -> u32 {
-        let values = &mut self.values;
+        let values = &mut self.values_with_reference_counts;
         let number = *self.indexes_by_value.entry(*value).or_insert_with(|| values.insert((*value, 0)));
         if let Some((_, references)) = values.get_mut(number) {
             *references = references.saturating_add(1);
@@ -231,16 +234,16 @@ impl<T: Copy + Eq + Hash> Interner<T> {
     }
 
     fn release(&mut self, index: u32) {
-        let Some((value, references)) = self.values.get_mut(index) else { return };
+        let Some((value, references)) = self.values_with_reference_counts.get_mut(index) else { return };
         *references = references.saturating_sub(1);
         if *references == 0 {
             self.indexes_by_value.remove(value);
-            self.values.remove(index);
+            self.values_with_reference_counts.remove(index);
         }
     }
 
     fn get(&self, index: u32) -> Option<&T> {
-        self.values.get(index).map(|(value, _)| value)
+        self.values_with_reference_counts.get(index).map(|(value, _)| value)
     }
 }
 
@@ -334,6 +337,13 @@ mod tests {
                 (0, 0, 0)
             );
         }
-        assert_eq!((stored.parties.values.slots.len(), stored.assets.values.slots.len()), (5, 4), "slots are reused");
+        assert_eq!(
+            (
+                stored.parties.values_with_reference_counts.slots.len(),
+                stored.assets.values_with_reference_counts.slots.len()
+            ),
+            (5, 4),
+            "slots are reused"
+        );
     }
 }

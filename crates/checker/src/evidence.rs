@@ -224,7 +224,7 @@ pub struct TouchedOutputIndex<'a> {
     indexes_by_origin: IdMap<Origin, usize>,
     /// The indexes of outputs that have the same origin as an output in `indexes_by_origin`, but different content. At
     /// most one output per origin can really exist.
-    origin_collisions: IdMap<(Origin, &'a Contract), usize>,
+    indexes_by_colliding_origin: IdMap<(Origin, &'a Contract), usize>,
     /// The index that follows the most recently found output. The next lookup tries this index first, because outputs
     /// are listed in the order in which transactions use them.
     next_index_hint: Cell<usize>,
@@ -252,7 +252,12 @@ impl<'a> TouchedOutputIndex<'a> {
                 return Err(position);
             }
         }
-        Ok(Self { outputs: touched, indexes_by_origin: by_origin, origin_collisions, next_index_hint: Cell::new(0) })
+        Ok(Self {
+            outputs: touched,
+            indexes_by_origin: by_origin,
+            indexes_by_colliding_origin: origin_collisions,
+            next_index_hint: Cell::new(0),
+        })
     }
 
     /// Returns the index of the touched output that has this origin and content, if any.
@@ -268,14 +273,16 @@ impl<'a> TouchedOutputIndex<'a> {
             return Some(next);
         }
         let first_index = *self.indexes_by_origin.get(origin)?;
-        Some(first_index).filter(is_match).or_else(|| self.origin_collisions.get(&(*origin, contract)).copied())
+        Some(first_index)
+            .filter(is_match)
+            .or_else(|| self.indexes_by_colliding_origin.get(&(*origin, contract)).copied())
     }
 }
 
 /// The tag byte that precedes the policy evidence in an encoded chunk. A chunk without policy evidence omits the tag,
 /// and continues with the `Option` tag (0 or 1) of its head. This preserves the encoding that older attestations
 /// hashed.
-const POLICIES_TAG: u8 = 2;
+const POLICY_EVIDENCE_TAG_BYTE: u8 = 2;
 
 impl BorshSerialize for Chunk {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
@@ -296,7 +303,7 @@ impl BorshSerialize for Chunk {
         } = self;
         (cluster, group, batch, log_time, before, log, entries, barred, touched, change, after).serialize(writer)?;
         if let Some(policies) = policies {
-            (POLICIES_TAG, policies).serialize(writer)?;
+            (POLICY_EVIDENCE_TAG_BYTE, policies).serialize(writer)?;
         }
         head.serialize(writer)
     }
@@ -307,7 +314,9 @@ impl BorshDeserialize for Chunk {
         let (cluster, group, batch, log_time, before, log, entries, barred, touched, change, after) =
             BorshDeserialize::deserialize_reader(reader)?;
         let (policies, head) = match u8::deserialize_reader(reader)? {
-            POLICIES_TAG => (Some(PolicyEvidence::deserialize_reader(reader)?), Option::deserialize_reader(reader)?),
+            POLICY_EVIDENCE_TAG_BYTE => {
+                (Some(PolicyEvidence::deserialize_reader(reader)?), Option::deserialize_reader(reader)?)
+            }
             tag => (None, Option::deserialize_reader(&mut [tag].as_slice().chain(reader))?),
         };
         Ok(Self {

@@ -9,13 +9,13 @@ use crate::counts::to_u16;
 
 /// Maps each note id in a transaction to the note's index. If several notes share an id, the last index wins.
 #[must_use]
-pub fn indexes_by_id(body: &Body) -> BTreeMap<NoteId, u16> {
+pub fn note_indexes_by_id(body: &Body) -> BTreeMap<NoteId, u16> {
     body.notes.iter().enumerate().map(|(position, note)| (note.id(), to_u16(position))).collect()
 }
 
 pub(crate) fn validate(body: &Body) -> Result<(), Rejection> {
     let notes_max = if matches!(body.intent, Intent::Command(Command::Transfer { .. })) { 1 } else { NOTES_MAX };
-    if body.notes.len() > notes_max || indexes_by_id(body).len() != body.notes.len() {
+    if body.notes.len() > notes_max || note_indexes_by_id(body).len() != body.notes.len() {
         return Err(Rejection::NoteInvalid { note: to_u16(body.notes.len().saturating_sub(1)) });
     }
     let is_valid = |note: &Note| match note {

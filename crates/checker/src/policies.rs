@@ -21,7 +21,7 @@ pub(crate) use authority::is_valid;
 
 /// The maximum advance of the recovery clock (which measures key recovery delays) per batch, in milliseconds. The cap
 /// prevents a jump in log time from skipping a long delay.
-const RECOVERY_CLOCK_STEP_MS_MAX: u64 = 3_600_000;
+const KEY_RECOVERY_CLOCK_ADVANCE_MS_MAX: u64 = 3_600_000;
 
 /// Every party's signing policy, together with the clock that measures key recovery delays. Parties without a policy
 /// have no entry.
@@ -79,7 +79,7 @@ impl ReplayedPolicies {
     /// Applies a chunk's signing policy changes, and advances the clock that measures key recovery delays.
     pub(crate) fn apply(&mut self, chunk: &Chunk) {
         let Some(evidence) = &chunk.policies else { return };
-        self.recovery_clock_ms = BatchTime::for_chunk(chunk, evidence.clock_before_ms).recovery_clock_ms;
+        self.recovery_clock_ms = BatchTimestamps::for_chunk(chunk, evidence.clock_before_ms).recovery_clock_ms;
         for (party, touched) in &evidence.parties {
             self.states_by_party.extend(touched.written.last().map(|state| (*party, EncodedPolicy::encode(state))));
         }
@@ -89,19 +89,19 @@ impl ReplayedPolicies {
 /// The time at which a batch's transactions execute, both as log time and on the clock that measures key recovery
 /// delays.
 #[derive(Clone, Copy)]
-struct BatchTime {
+struct BatchTimestamps {
     log_time: LogTime,
     recovery_clock_ms: u64,
 }
 
-impl BatchTime {
+impl BatchTimestamps {
     /// Computes the time at which `chunk` executes. The clock for key recovery delays advances by the elapsed log time,
     /// up to a cap. Only the first chunk of a batch advances that clock, because later chunks have the same log time.
     fn for_chunk(chunk: &Chunk, clock_before_ms: u64) -> Self {
         let gap_ms = chunk.log_time.unix_millis().saturating_sub(chunk.before.log_time.unix_millis());
         Self {
             log_time: chunk.log_time,
-            recovery_clock_ms: clock_before_ms.saturating_add(gap_ms.min(RECOVERY_CLOCK_STEP_MS_MAX)),
+            recovery_clock_ms: clock_before_ms.saturating_add(gap_ms.min(KEY_RECOVERY_CLOCK_ADVANCE_MS_MAX)),
         }
     }
 }
@@ -133,7 +133,7 @@ impl<'a> PolicyEvidenceBuilder<'a> {
             }
             if let Some(signed) = entry.received.policy_change() {
                 let party_entry = parties.entry(signed.change.party).or_insert_with_key(initial_entry);
-                let time = BatchTime::for_chunk(chunk, clock_before_ms);
+                let time = BatchTimestamps::for_chunk(chunk, clock_before_ms);
                 let next = authority::next_state(party_entry.after(), &signed.change, entry.sequence, time);
                 party_entry.written.extend(next);
             }
@@ -145,7 +145,7 @@ impl<'a> PolicyEvidenceBuilder<'a> {
 
 /// Checks, in log order, that each transaction and policy change in a chunk is authorised by the signing policies in
 /// force. The initial policies are taken from the chunk's evidence.
-pub(crate) fn check(chunk: &Chunk) -> Result<(), Finding> {
+pub(crate) fn check_chunk_authorization(chunk: &Chunk) -> Result<(), Finding> {
     let Some(evidence) = &chunk.policies else {
         return match chunk.entries.iter().find(|entry| entry.received.uses_policies()) {
             Some(entry) => Err(refutation_for_transaction(
@@ -155,8 +155,8 @@ pub(crate) fn check(chunk: &Chunk) -> Result<(), Finding> {
             None => Ok(()),
         };
     };
-    let time = BatchTime::for_chunk(chunk, evidence.clock_before_ms);
-    let mut checker = PolicyChecker { evidence, time, checked_change_counts: BTreeMap::new() };
+    let time = BatchTimestamps::for_chunk(chunk, evidence.clock_before_ms);
+    let mut checker = PolicyChecker { evidence, time, checked_change_counts_by_party: BTreeMap::new() };
     for entry in &chunk.entries {
         checker
             .check_signers(entry)
@@ -172,14 +172,14 @@ pub(crate) fn check(chunk: &Chunk) -> Result<(), Finding> {
 
 struct PolicyChecker<'a> {
     evidence: &'a PolicyEvidence,
-    time: BatchTime,
+    time: BatchTimestamps,
     /// For each party, the number of its policy changes in the chunk that have been checked so far.
-    checked_change_counts: BTreeMap<Party, usize>,
+    checked_change_counts_by_party: BTreeMap<Party, usize>,
 }
 
 impl<'a> PolicyChecker<'a> {
     fn checked_change_count(&self, party: &Party) -> usize {
-        self.checked_change_counts.get(party).copied().unwrap_or_default()
+        self.checked_change_counts_by_party.get(party).copied().unwrap_or_default()
     }
 
     fn current_policy(&self, party: &Party) -> Result<Option<&'a PolicyState>, Counterexample> {
@@ -216,7 +216,7 @@ impl<'a> PolicyChecker<'a> {
         if authority::next_state(current, &signed.change, entry.sequence, self.time).as_ref() != reported_state {
             return Err(post_state_mismatch(party));
         }
-        self.checked_change_counts.insert(*party, index.saturating_add(1));
+        self.checked_change_counts_by_party.insert(*party, index.saturating_add(1));
         Ok(())
     }
 }

@@ -51,7 +51,7 @@ pub struct Replay {
     frontier: Frontier,
     merkle_log: merkle::MerkleFrontier,
     state: ReplayState,
-    retention: ReplayedHistory,
+    history_retention: ReplayedHistory,
     current_batch: BatchInProgress,
 }
 
@@ -85,7 +85,15 @@ impl Replay {
             ReplayedHistory::default(),
             BatchInProgress::starting_at(frontier.next),
         );
-        Self { cluster, raft_group: group, frontier, merkle_log: log, state, retention, current_batch: batch }
+        Self {
+            cluster,
+            raft_group: group,
+            frontier,
+            merkle_log: log,
+            state,
+            history_retention: retention,
+            current_batch: batch,
+        }
     }
 
     /// Starts a replay from a snapshot. The caller must have authenticated the snapshot, for example against signed
@@ -107,7 +115,15 @@ impl Replay {
         let frontier = snapshot.frontier;
         state.record_root(frontier.next, frontier.log_root, frontier.batch);
         let (retention, batch) = (snapshot.kept.clone(), BatchInProgress::starting_at(frontier.next));
-        Ok(Self { cluster, raft_group: group, frontier, merkle_log: log, state, retention, current_batch: batch })
+        Ok(Self {
+            cluster,
+            raft_group: group,
+            frontier,
+            merkle_log: log,
+            state,
+            history_retention: retention,
+            current_batch: batch,
+        })
     }
 
     /// Starts a replay from the initial state listed in `chunk`, without verifying that state. The replay's results are
@@ -120,7 +136,7 @@ impl Replay {
             frontier: chunk.before,
             merkle_log: chunk.log.clone(),
             state: ReplayState::assumed_from_chunk(chunk),
-            retention: ReplayedHistory::default(),
+            history_retention: ReplayedHistory::default(),
             current_batch: BatchInProgress::starting_at(chunk.before.next),
         }
     }
@@ -137,9 +153,9 @@ impl Replay {
         self.state.archive = Some(ArchiveHandle {
             archive,
             archive_threshold_rows: recent_rows,
-            resident_row_count: 0,
+            row_count_after_last_flush: 0,
             flush_count: has_facts.into(),
-            fault: OnceLock::new(),
+            first_fault_message: OnceLock::new(),
         });
         self
     }
@@ -167,7 +183,7 @@ impl Replay {
     /// does not imply that the ledger is wrong.
     #[must_use]
     pub fn archive_fault(&self) -> Option<&str> {
-        self.state.archive.as_ref()?.fault.get().map(String::as_str)
+        self.state.archive.as_ref()?.first_fault_message.get().map(String::as_str)
     }
 
     fn check_archive(&self) -> Result<(), Finding> {
@@ -202,13 +218,14 @@ impl Replay {
 
     pub(crate) fn in_memory_snapshot(&self) -> Option<Snapshot> {
         let is_between_batches = self.frontier.standing == Standing::BetweenBatches;
-        is_between_batches.then(|| self.state.snapshot(self.frontier, self.merkle_log.clone(), self.retention.clone()))
+        is_between_batches
+            .then(|| self.state.snapshot(self.frontier, self.merkle_log.clone(), self.history_retention.clone()))
     }
 
     /// Returns the first batch that the ledger had not pruned as of the last replayed batch.
     #[must_use]
     pub fn first_kept_batch(&self) -> u64 {
-        self.retention.first_batch()
+        self.history_retention.first_batch()
     }
 
     /// Returns whether the ledger was configured to prune history as of the last replayed batch.
@@ -221,13 +238,13 @@ impl Replay {
     /// retains all history.
     #[must_use]
     pub const fn keep_history_ms(&self) -> Option<u64> {
-        self.retention.history_retention_ms()
+        self.history_retention.history_retention_ms()
     }
 
     /// Returns the settings that the governors signed most recently, or `None` if the ledger has no governors.
     #[must_use]
     pub const fn governed_settings(&self) -> Option<&GovernedSettings> {
-        self.retention.governed()
+        self.history_retention.governed()
     }
 
     /// Returns all parties' signing policies in the replay's current state, or `None` before protocol 11.
@@ -295,7 +312,7 @@ impl Replay {
         // Signatures are verified last, because they cost more than all other checks together.
         if !collected.is_some_and(|collected| collected.skip_signature_check) {
             let transactions = chunk.entries.iter().map(|entry| (entry.sequence, &entry.received));
-            signatures::check(transactions).map_err(Finding::Refuted)?;
+            signatures::verify_transaction_signatures(transactions).map_err(Finding::Refuted)?;
         }
         self.check_archive()?;
         self.apply_checked_chunk(chunk, &located_outputs, &settled, (log, after));
@@ -320,17 +337,17 @@ impl Replay {
             self.state.record_root(after.next, after.log_root, after.batch);
             let BatchInProgress { first_log_position: first_position, latest_expiry: expired_by } = self.current_batch;
             let protocol = self.state.protocol();
-            self.retention.advance_past_batch(
+            self.history_retention.update_retention_after_batch(
                 protocol,
                 (after.batch, first_position, after.log_time),
                 expired_by,
                 chunk.change.as_ref(),
             );
-            self.state.prune_to(&self.retention);
+            self.state.prune_to(&self.history_retention);
             if let Some(ConfigurationChange::RaiseProtocol(protocol)) = chunk.change {
                 self.state.activate_protocol(protocol);
             }
-            if let Some(settings) = self.retention.governed().filter(|settings| settings.protocol > protocol) {
+            if let Some(settings) = self.history_retention.governed().filter(|settings| settings.protocol > protocol) {
                 self.state.activate_protocol(settings.protocol);
             }
             self.state.begin_batch(after.next);
@@ -406,9 +423,10 @@ impl Replay {
     fn check_transactions_admissible(&self, chunk: &Chunk, passes_stateless_rules: bool) -> Result<(), Finding> {
         let validate = if passes_stateless_rules { rules::validate_context } else { rules::validate };
         let (cluster, group, log_time) = (self.cluster, self.raft_group, chunk.log_time);
-        let context = rules::RuleContext { cluster, raft_group: group, limits: &self.retention.limits(), log_time };
+        let context =
+            rules::RuleContext { cluster, raft_group: group, limits: &self.history_retention.limits(), log_time };
         for entry in &chunk.entries {
-            if self.retention.may_have_forgotten(entry.received.transaction().body.valid_until) {
+            if self.history_retention.may_have_forgotten(entry.received.transaction().body.valid_until) {
                 let message = "the transaction has a place in the order, and may have had one that was forgotten";
                 let counterexample = Counterexample::new(Invariant::Order, message);
                 return Err(counterexample.naming(entry.id(), Some(entry.sequence)).into());
@@ -436,7 +454,7 @@ impl Replay {
                 return Err(Counterexample::new(Invariant::Completeness, message).into());
             }
         }
-        policies::check(chunk)
+        policies::check_chunk_authorization(chunk)
     }
 
     /// Checks the chunk's evidence against the replay's own state: the initial state of each touched output, and the
@@ -583,7 +601,7 @@ impl Replay {
         {
             return Ok(());
         }
-        let check_result = governed::check_change(chunk, change, self.retention.governed());
+        let check_result = governed::check_change(chunk, change, self.history_retention.governed());
         check_result.map_err(|reason| Counterexample::new(Invariant::Admission, reason))?;
         match DecodedChange::decode_with_newest_protocol(change)
             .into_signed_change()

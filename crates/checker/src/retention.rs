@@ -19,7 +19,7 @@ use ledger::setting::Setting;
 use ledger::{Limits, LogTime, Sequence};
 
 /// The number of steps into which the retention period is divided. History is pruned one step at a time.
-const RETENTION_STEP_COUNT: u64 = 32;
+const PRUNING_STEPS_PER_RETENTION_PERIOD: u64 = 32;
 /// The maximum number of batch boundaries that are tracked as future pruning points.
 const PRUNING_BOUNDARIES_MAX: usize = 256;
 /// One hour in milliseconds. The time between two pruning points is treated as a clock jump if it exceeds both one hour
@@ -51,7 +51,7 @@ pub struct ReplayedHistory {
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct RetentionWindow {
     retention_ms: Option<u64>,
-    start: Option<BatchBoundary>,
+    start_boundary: Option<BatchBoundary>,
     /// The batch boundaries to which the start of the window can later advance, oldest first.
     pruning_boundaries: Vec<BatchBoundary>,
     latest_expiry: LogTime,
@@ -81,14 +81,14 @@ impl ReplayedHistory {
     /// Returns the first retained batch.
     #[must_use]
     pub fn first_batch(&self) -> u64 {
-        self.history_window.start.map_or(1, |boundary| boundary.next_batch)
+        self.history_window.start_boundary.map_or(1, |boundary| boundary.next_batch)
     }
 
     /// Returns whether a transaction with this `valid_until` may already have been sequenced and pruned. If so, the
     /// transaction must not be sequenced.
     #[must_use]
     pub fn may_have_forgotten(&self, valid_until: LogTime) -> bool {
-        self.history_window.start.is_some_and(|boundary| valid_until <= boundary.latest_expiry)
+        self.history_window.start_boundary.is_some_and(|boundary| valid_until <= boundary.latest_expiry)
     }
 
     /// Returns the limits for sequencing transactions. No transaction may be valid for longer than the history
@@ -113,7 +113,7 @@ impl ReplayedHistory {
     /// Updates the retained range of history after a batch, and applies any change to the retention periods. `batch`
     /// contains the batch's number, first log position and log time. `latest_expiry` is the latest expiry time of the
     /// batch's transactions.
-    pub(crate) fn advance_past_batch(
+    pub(crate) fn update_retention_after_batch(
         &mut self,
         protocol: Protocol,
         batch: (u64, Sequence, LogTime),
@@ -121,9 +121,9 @@ impl ReplayedHistory {
         change: Option<&ConfigurationChange>,
     ) {
         self.enable_reference_retention(protocol);
-        self.history_window.advance_past_batch(protocol, batch, latest_expiry);
+        self.history_window.advance_after_batch(protocol, batch, latest_expiry);
         if let Some(ReferenceRetention { first_log_position: first, window: period }) = &mut self.reference_retention {
-            period.advance_past_batch(protocol, batch, LogTime::ZERO);
+            period.advance_after_batch(protocol, batch, LogTime::ZERO);
             if period.retention_ms.is_some() {
                 *first = period.first_log_position().min(self.history_window.first_log_position()).max(*first);
             }
@@ -193,10 +193,10 @@ impl BorshDeserialize for ReplayedHistory {
 
 impl RetentionWindow {
     fn first_log_position(&self) -> Sequence {
-        self.start.map(|boundary| boundary.next_log_position).unwrap_or_default()
+        self.start_boundary.map(|boundary| boundary.next_log_position).unwrap_or_default()
     }
 
-    fn advance_past_batch(
+    fn advance_after_batch(
         &mut self,
         protocol: Protocol,
         (batch, next_position, log_time): (u64, Sequence, LogTime),
@@ -216,7 +216,7 @@ impl RetentionWindow {
     }
 
     fn prune(&mut self, protocol: Protocol, current: BatchBoundary, retention_ms: u64) {
-        let step = retention_ms.checked_div(RETENTION_STEP_COUNT).unwrap_or_default();
+        let step = retention_ms.checked_div(PRUNING_STEPS_PER_RETENTION_PERIOD).unwrap_or_default();
         let is_due =
             self.pruning_boundaries.last().is_none_or(|last| last.log_time.plus_millis(step) <= current.log_time);
         if is_due && self.pruning_boundaries.len() < PRUNING_BOUNDARIES_MAX {
@@ -228,15 +228,19 @@ impl RetentionWindow {
         };
         let mut prunable_count = self.pruning_boundaries.iter().take_while(is_prunable).count();
         if protocol >= Protocol::LEAPS_PRUNE_NOTHING && prunable_count > 0 {
-            prunable_count = prunable_count
-                .min(self.boundary_ages_ms(current.log_time, step).iter().filter(|age| **age >= retention_ms).count());
+            prunable_count = prunable_count.min(
+                self.pruning_boundary_ages_ms(current.log_time, step)
+                    .iter()
+                    .filter(|age| **age >= retention_ms)
+                    .count(),
+            );
         }
-        self.start = self.pruning_boundaries.drain(..prunable_count).next_back().or(self.start);
+        self.start_boundary = self.pruning_boundaries.drain(..prunable_count).next_back().or(self.start_boundary);
     }
 
     /// Returns the age of each candidate pruning boundary in milliseconds, newest first. Large jumps in log time are
     /// discounted: the latest jump adds nothing to the age, and each earlier jump adds `step`.
-    fn boundary_ages_ms(&self, now: LogTime, step: u64) -> Vec<u64> {
+    fn pruning_boundary_ages_ms(&self, now: LogTime, step: u64) -> Vec<u64> {
         let mut ages: Vec<u64> = Vec::new();
         let (mut later, mut leap_duration) = (now, 0);
         for boundary in self.pruning_boundaries.iter().rev() {
@@ -277,7 +281,7 @@ mod tests {
                 let [drawn, ..] = batch.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
                 time = time.plus_millis(gaps.get(usize::from(drawn % 16)).copied().unwrap_or(700));
                 let (batch_start, expired_by) = ((batch, Sequence::new(batch), time), time.plus_millis(5_000));
-                replayed.advance_past_batch(protocol, batch_start, expired_by, None);
+                replayed.update_retention_after_batch(protocol, batch_start, expired_by, None);
                 ledger_history.advance_under(protocol, batch_start, expired_by, retention_ms);
                 assert_eq!(
                     replayed.first_batch(),

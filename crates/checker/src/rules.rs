@@ -105,7 +105,7 @@ pub(crate) fn validate_context(received: &ReceivedTransaction, context: &RuleCon
 /// Whether every signature of the transaction is valid.
 #[must_use]
 pub fn signatures_are_valid(received: &ReceivedTransaction) -> bool {
-    signatures::all_valid([received])
+    signatures::are_all_signatures_valid([received])
 }
 
 fn validate_movements(movements: &Movements, signers: &[Party], notes: &[Note], limits: &Limits) -> RuleResult {
@@ -242,7 +242,7 @@ fn require_signature(party: Option<Party>, has_signed: &dyn Fn(&Party) -> bool, 
 /// The settlement terms that a transaction includes, indexed by id. Each entry has the action (propose, settle or
 /// reject) and the legs.
 struct TermsById<'a> {
-    entries: BTreeMap<TermsId, (TermsAction, &'a [Leg])>,
+    actions_and_legs: BTreeMap<TermsId, (TermsAction, &'a [Leg])>,
 }
 
 impl<'a> TermsById<'a> {
@@ -260,17 +260,17 @@ impl<'a> TermsById<'a> {
                 return Err(Rejection::DuplicateTerms { terms: id });
             }
         }
-        Ok(Self { entries: by_id })
+        Ok(Self { actions_and_legs: by_id })
     }
 
     fn legs(&self, terms: &TermsId) -> &'a [Leg] {
-        self.entries.get(terms).map(|(_, legs)| *legs).unwrap_or_default()
+        self.actions_and_legs.get(terms).map(|(_, legs)| *legs).unwrap_or_default()
     }
 
     /// Returns whether the transaction includes the allocation's terms with `required_action`, and the allocation has
     /// the same payer, asset and quantity as its leg.
     fn matches_allocation(&self, allocation: &Allocation, required_action: TermsAction) -> bool {
-        let Some((action, legs)) = self.entries.get(&allocation.terms) else { return false };
+        let Some((action, legs)) = self.actions_and_legs.get(&allocation.terms) else { return false };
         let leg = legs.get(usize::from(allocation.leg));
         *action == required_action
             && leg.is_some_and(|leg| {
@@ -279,7 +279,7 @@ impl<'a> TermsById<'a> {
     }
 
     fn settled_legs(&self) -> impl Iterator<Item = (TermsId, u16, &'a Leg)> {
-        let settled_entries = self.entries.iter().filter(|(_, (action, _))| *action == TermsAction::Settle);
+        let settled_entries = self.actions_and_legs.iter().filter(|(_, (action, _))| *action == TermsAction::Settle);
         settled_entries.flat_map(|(id, (_, legs))| {
             let legs: &'a [Leg] = legs;
             legs.iter().enumerate().map(move |(position, leg)| (*id, to_u16(position), leg))
@@ -289,7 +289,7 @@ impl<'a> TermsById<'a> {
     /// Checks that the transaction creates an allocation for each set of terms that it proposes, and consumes an
     /// allocation for each set of terms that it rejects.
     fn check_all_terms_used(&self, movements: &Movements) -> RuleResult {
-        if self.entries.is_empty() {
+        if self.actions_and_legs.is_empty() {
             return Ok(());
         }
         let mut used_terms: BTreeSet<TermsId> = BTreeSet::new();
@@ -297,8 +297,10 @@ impl<'a> TermsById<'a> {
         let rejected_inputs = movements.inputs.iter().filter(|input| input.unlock == Unlock::Reject);
         used_terms
             .extend(rejected_inputs.filter_map(|input| as_allocation(&input.contract)).map(|locked| locked.terms));
-        let unused_terms =
-            self.entries.iter().find(|(id, (action, _))| *action != TermsAction::Settle && !used_terms.contains(id));
+        let unused_terms = self
+            .actions_and_legs
+            .iter()
+            .find(|(id, (action, _))| *action != TermsAction::Settle && !used_terms.contains(id));
         match unused_terms {
             Some((id, _)) => Err(Rejection::TermsUnused { terms: *id }),
             None => Ok(()),
@@ -433,7 +435,7 @@ pub fn check_negative_positions(movements: &Movements) -> RuleResult {
 /// Returns the ids of the terms that a transaction proposes or settles. Each id maps to `true` if the terms are
 /// settled, and to `false` if they are proposed. The caller must check that none of these terms has settled before.
 #[must_use]
-pub fn proposed_or_settled_terms(intent: &Intent) -> BTreeMap<TermsId, bool> {
+pub fn settle_flags_by_terms(intent: &Intent) -> BTreeMap<TermsId, bool> {
     match intent {
         Intent::Movements(movements) => {
             let open = movements.terms.iter().filter(|entry| entry.action != TermsAction::Reject);

@@ -20,7 +20,7 @@ use crate::replay::Replay;
 use crate::verdict::{Counterexample, Finding, Invariant};
 
 /// The maximum number of signatures in one batch verification. Larger batches save almost no time and use more memory.
-const BATCH_SIGNATURES_MAX: usize = 4_096;
+const SIGNATURES_PER_VERIFICATION_MAX: usize = 4_096;
 
 /// A decoded batch with the result of verifying its signatures, so that a replay need not verify them again. No
 /// stateful validation has been run.
@@ -36,10 +36,12 @@ pub fn precheck_batches<'a>(
     records: impl IntoIterator<Item = &'a BatchRecord>,
 ) -> Vec<Result<PrecheckedBatch, TestimonyFault>> {
     let batches: Vec<_> = records.into_iter().map(BatchClaims::from_record).collect();
-    let all_are_valid =
-        all_valid(batches.iter().flatten().flat_map(sequenced_transactions).map(|(_, received)| received));
+    let all_are_valid = are_all_signatures_valid(
+        batches.iter().flatten().flat_map(sequenced_transactions).map(|(_, received)| received),
+    );
     let to_prechecked = |batch_claims: BatchClaims| {
-        let check_result = if all_are_valid { Ok(()) } else { check(sequenced_transactions(&batch_claims)) };
+        let check_result =
+            if all_are_valid { Ok(()) } else { verify_transaction_signatures(sequenced_transactions(&batch_claims)) };
         let count = sequenced_transactions(&batch_claims).map(|(_, received)| received.signature_count()).sum();
         let precomputed = sequenced_transactions(&batch_claims)
             .map(|(_, received)| PrecomputedResults::from_transaction(received))
@@ -81,7 +83,9 @@ impl PrecheckedBatch {
     /// # Errors
     /// Reports the first transaction that the signing policies do not authorise.
     pub fn check_policies(self, replay: &Replay) -> Result<(), Finding> {
-        self.into_single_chunk(replay).iter().try_for_each(|collected| policies::check(collected.chunk()))
+        self.into_single_chunk(replay)
+            .iter()
+            .try_for_each(|collected| policies::check_chunk_authorization(collected.chunk()))
     }
 
     /// Returns the archive keys that replaying this batch will probably look up, so that they can be prefetched.
@@ -122,10 +126,10 @@ impl PrecheckedBatch {
 
 /// Verifies the signatures of `transactions`. Returns a counterexample for the first transaction with a missing or
 /// invalid signature.
-pub(crate) fn check<'a>(
+pub(crate) fn verify_transaction_signatures<'a>(
     mut transactions: impl Iterator<Item = (Sequence, &'a ReceivedTransaction)> + Clone,
 ) -> Result<(), Box<Counterexample>> {
-    if all_valid(transactions.clone().map(|(_, received)| received)) {
+    if are_all_signatures_valid(transactions.clone().map(|(_, received)| received)) {
         return Ok(());
     }
     transactions.try_for_each(|(sequence, received)| {
@@ -145,14 +149,14 @@ pub(crate) fn check<'a>(
 }
 
 /// Returns whether every transaction has valid signatures from all of its signers.
-pub(crate) fn all_valid<'a>(transactions: impl IntoIterator<Item = &'a ReceivedTransaction>) -> bool {
+pub(crate) fn are_all_signatures_valid<'a>(transactions: impl IntoIterator<Item = &'a ReceivedTransaction>) -> bool {
     let mut pending = Vec::new();
     for received in transactions {
         if !has_all_signatures(received) {
             return false;
         }
         for_each_signature(received, |_, claim| pending.push(claim));
-        if pending.len() >= BATCH_SIGNATURES_MAX && !UnverifiedSignature::all_valid(pending.drain(..)) {
+        if pending.len() >= SIGNATURES_PER_VERIFICATION_MAX && !UnverifiedSignature::all_valid(pending.drain(..)) {
             return false;
         }
     }

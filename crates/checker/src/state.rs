@@ -76,7 +76,7 @@ enum StoredOutputState {
     /// The output is unspent, and its contract is stored in this slot.
     Unspent(ContractSlot),
     /// The output was consumed by the transaction with this row index.
-    Spent(u32),
+    SpentByTransactionRow(u32),
 }
 
 /// The replay's own knowledge of an output that a chunk consumes, references or creates.
@@ -98,7 +98,7 @@ pub(crate) struct LocatedOutput {
     output_row: Option<OutputRow>,
     /// Whether the stored output is unspent and matches the evidence in every field except the parties and the asset.
     /// Those interned fields are compared later.
-    inline_fields_match: bool,
+    non_interned_fields_match: bool,
 }
 
 /// The ledger state that a replay maintains. Transactions are indexed by id. Their outputs are in one append-only list,
@@ -115,21 +115,21 @@ pub(crate) struct ReplayState {
     /// that ended there.
     roots_by_log_size: BTreeMap<Sequence, (Hash, u64)>,
     /// The first retained log position. The ledger behaves as if earlier history had never existed.
-    first_retained_position: Sequence,
+    first_retained_log_position: Sequence,
     /// The first retained batch. It cannot be derived from the log position, because a batch without transactions has a
     /// head but occupies no position.
     first_retained_batch: u64,
     /// The first log position whose notes and settled terms the ledger retains.
     references_retained_from: Sequence,
     /// The first log position of the current batch. Nothing within the current batch is pruned.
-    batch_start: Sequence,
+    batch_first_log_position: Sequence,
     /// The number of transaction rows that remained after the last compaction. The next compaction runs once the table
     /// has grown to twice this size.
     row_count_after_compaction: usize,
     /// The log size from which the Merkle root at the end of every batch is known.
-    roots_known_from: Sequence,
+    roots_known_from_log_size: Sequence,
     /// Maps the id of each settled set of terms, and of each committed note, to the row index of its transaction.
-    settled_terms: IdMap<TermsId, u32>,
+    transaction_rows_by_settled_terms: IdMap<TermsId, u32>,
     /// The index of unspent positions from which commands select their inputs. The index is built when the first
     /// command is replayed, and maintained from then on.
     position_index: Option<PositionIndex>,
@@ -151,13 +151,13 @@ impl ReplayState {
             outputs: SegmentedVec::default(),
             contracts: ContractStore::new(seed),
             roots_by_log_size: BTreeMap::new(),
-            first_retained_position: Sequence::default(),
+            first_retained_log_position: Sequence::default(),
             first_retained_batch: ReplayedHistory::default().first_batch(),
             references_retained_from: Sequence::default(),
-            batch_start: Sequence::default(),
+            batch_first_log_position: Sequence::default(),
             row_count_after_compaction: 0,
-            roots_known_from: Sequence::default(),
-            settled_terms: IdMap::with_hasher(NameHashing::with_seed(seed)),
+            roots_known_from_log_size: Sequence::default(),
+            transaction_rows_by_settled_terms: IdMap::with_hasher(NameHashing::with_seed(seed)),
             position_index: None,
             protocol: Protocol::FIRST,
             policies: ReplayedPolicies::default(),
@@ -198,18 +198,20 @@ impl ReplayState {
             let by = state
                 .transaction_row_index(by)
                 .unwrap_or_else(|| state.add_transaction_row(*by, None, 0, placeholder).row_index);
-            state.restore_output(origin, OutputRow { id: *id, state: StoredOutputState::Spent(by) })?;
+            state.restore_output(origin, OutputRow { id: *id, state: StoredOutputState::SpentByTransactionRow(by) })?;
         }
         for (terms, settled_by) in &snapshot.settled {
-            state.settled_terms.extend(state.transaction_row_index(settled_by).map(|row| (*terms, row)));
+            state
+                .transaction_rows_by_settled_terms
+                .extend(state.transaction_row_index(settled_by).map(|row| (*terms, row)));
         }
         state.roots_by_log_size.extend(snapshot.roots.iter().map(|(size, root, batch)| (*size, (*root, *batch))));
-        state.first_retained_position = snapshot.kept.first();
+        state.first_retained_log_position = snapshot.kept.first();
         state.first_retained_batch = snapshot.kept.first_batch();
         state.references_retained_from = snapshot.kept.first_reference();
-        state.batch_start = snapshot.frontier.next;
+        state.batch_first_log_position = snapshot.frontier.next;
         state.row_count_after_compaction = state.transaction_ids.len();
-        state.roots_known_from = if snapshot.whole { Sequence::default() } else { snapshot.frontier.next };
+        state.roots_known_from_log_size = if snapshot.whole { Sequence::default() } else { snapshot.frontier.next };
         Ok(state)
     }
 
@@ -288,15 +290,15 @@ impl ReplayState {
 
     pub(crate) fn log_position_of(&self, transaction: &TransactionId) -> Option<Sequence> {
         if let Some(row) = self.transactions.get(transaction) {
-            return row.log_position.filter(|sequence| *sequence >= self.first_retained_position);
+            return row.log_position.filter(|sequence| *sequence >= self.first_retained_log_position);
         }
         let Fact::Sequenced(_, sequence) = self.archived_fact(FactKey::Sequenced(*transaction))? else { return None };
         Some(sequence)
     }
 
     /// Returns the transaction that settled these terms, unless that record has been pruned.
-    pub(crate) fn settled_by(&self, terms: &TermsId) -> Option<TransactionId> {
-        if let Some(row) = self.settled_terms.get(terms) {
+    pub(crate) fn settling_transaction(&self, terms: &TermsId) -> Option<TransactionId> {
+        if let Some(row) = self.transaction_rows_by_settled_terms.get(terms) {
             return self.settling_transaction_if_retained(*row).map(|(winner, _)| winner);
         }
         let Fact::Settled(_, by, _) = self.archived_fact(FactKey::Settled(*terms))? else { return None };
@@ -341,7 +343,7 @@ impl ReplayState {
     pub(crate) fn root_at(&self, size: Sequence) -> Result<Option<Hash>, HistoryMissing> {
         match self.roots_by_log_size.get(&size) {
             Some((root, _)) => Ok(Some(*root)),
-            None if size < self.roots_known_from => Err(HistoryMissing),
+            None if size < self.roots_known_from_log_size => Err(HistoryMissing),
             None => match self.archived_fact(FactKey::Root(size)) {
                 Some(Fact::Root(_, root, _)) => Ok(Some(root)),
                 Some(_) | None => Ok(None),
@@ -355,7 +357,7 @@ impl ReplayState {
 
     /// Starts a batch whose first transaction has the log position `next`.
     pub(crate) const fn begin_batch(&mut self, next: Sequence) {
-        self.batch_start = next;
+        self.batch_first_log_position = next;
     }
 
     /// Returns a snapshot of the retained in-memory state, from which a replay can resume.
@@ -396,18 +398,20 @@ impl ReplayState {
         let rows = self.transaction_ids.iter().filter_map(|transaction_id| self.transactions.get(transaction_id));
         rows.flat_map(|row| self.outputs.range(row.output_indexes())).filter_map(|output| match output.state {
             StoredOutputState::Unspent(slot) => self.contracts.get(slot),
-            StoredOutputState::NotCreated | StoredOutputState::Unknown | StoredOutputState::Spent(_) => None,
+            StoredOutputState::NotCreated
+            | StoredOutputState::Unknown
+            | StoredOutputState::SpentByTransactionRow(_) => None,
         })
     }
 
     /// Returns whether the ledger still records which transaction spent an output. The record exists if the output's
     /// creating transaction has not been pruned, or if the spending transaction is in the current batch.
-    fn is_spend_retained(&self, creator: &TransactionRow, spender_row: u32) -> bool {
-        creator.log_position.is_none_or(|sequence| sequence >= self.first_retained_position)
+    fn is_spend_record_retained(&self, creator: &TransactionRow, spender_row: u32) -> bool {
+        creator.log_position.is_none_or(|sequence| sequence >= self.first_retained_log_position)
             || self
                 .transaction_id(spender_row)
                 .and_then(|transaction_id| self.transactions.get(&transaction_id)?.log_position)
-                .is_some_and(|sequence| sequence >= self.batch_start)
+                .is_some_and(|sequence| sequence >= self.batch_first_log_position)
     }
 
     /// Looks up the stored row of each output that a chunk touches. Each lookup stage runs as a separate tight loop, so
@@ -426,7 +430,7 @@ impl ReplayState {
                 creating_transaction: creator,
                 output_index: slot,
                 output_row: None,
-                inline_fields_match: false,
+                non_interned_fields_match: false,
             }
         };
         let mut located_outputs: Vec<LocatedOutput> = touched.iter().map(locate).collect();
@@ -435,7 +439,8 @@ impl ReplayState {
         }
         for (located_outputs, output) in located_outputs.iter_mut().zip(touched) {
             if let Some(OutputRow { state: StoredOutputState::Unspent(slot), .. }) = located_outputs.output_row {
-                located_outputs.inline_fields_match = self.contracts.inline_fields_match(slot, &output.contract);
+                located_outputs.non_interned_fields_match =
+                    self.contracts.non_interned_fields_match(slot, &output.contract);
             }
         }
         located_outputs
@@ -453,7 +458,7 @@ impl ReplayState {
         let row = located.output_row.as_ref();
         if let (Some(TransactionRow { log_position: Some(created_at), .. }), Some(row)) = (creator, row)
             && let StoredOutputState::Unspent(slot) = row.state
-            && located.inline_fields_match
+            && located.non_interned_fields_match
             && self.contracts.interned_fields_match(slot, &output.contract)
         {
             let fate = Fate::Live { created_at: *created_at };
@@ -463,15 +468,22 @@ impl ReplayState {
             return OutputStatus::WrongId;
         }
         match row.map(|row| (row.id, row.state)) {
-            Some((id, StoredOutputState::Spent(by))) if id == output.id => match (creator, self.transaction_id(by)) {
-                (Some(creator), Some(_)) if !self.is_spend_retained(creator, by) => OutputStatus::Known(Fate::Absent),
-                (_, Some(by)) => OutputStatus::Known(Fate::Spent { by }),
-                (_, None) => OutputStatus::Unknown,
-            },
-            Some((_, StoredOutputState::Unknown)) => OutputStatus::Unknown,
-            Some((_, StoredOutputState::NotCreated | StoredOutputState::Unspent(_) | StoredOutputState::Spent(_))) => {
-                OutputStatus::Known(Fate::Absent)
+            Some((id, StoredOutputState::SpentByTransactionRow(by))) if id == output.id => {
+                match (creator, self.transaction_id(by)) {
+                    (Some(creator), Some(_)) if !self.is_spend_record_retained(creator, by) => {
+                        OutputStatus::Known(Fate::Absent)
+                    }
+                    (_, Some(by)) => OutputStatus::Known(Fate::Spent { by }),
+                    (_, None) => OutputStatus::Unknown,
+                }
             }
+            Some((_, StoredOutputState::Unknown)) => OutputStatus::Unknown,
+            Some((
+                _,
+                StoredOutputState::NotCreated
+                | StoredOutputState::Unspent(_)
+                | StoredOutputState::SpentByTransactionRow(_),
+            )) => OutputStatus::Known(Fate::Absent),
             // Treat an output that is not stored as absent only if the history is complete, or its transaction came
             // after the snapshot. The snapshot may omit the outputs of an older transaction.
             None if self.history_coverage == HistoryCoverage::Complete || self.is_sequenced_after_snapshot(creator) => {
@@ -482,7 +494,9 @@ impl ReplayState {
     }
 
     fn is_sequenced_after_snapshot(&self, creator: Option<&TransactionRow>) -> bool {
-        creator.and_then(|creator| creator.log_position).is_some_and(|sequence| sequence >= self.roots_known_from)
+        creator
+            .and_then(|creator| creator.log_position)
+            .is_some_and(|sequence| sequence >= self.roots_known_from_log_size)
     }
 
     /// Returns the id and state of the output with this origin and content. An unknown output is reported as absent.
@@ -522,9 +536,9 @@ impl ReplayState {
             {
                 (id, Fate::Live { created_at })
             }
-            (_, Some((spent, StoredOutputState::Spent(by)))) => {
+            (_, Some((spent, StoredOutputState::SpentByTransactionRow(by)))) => {
                 let id = origin.output_id(contract);
-                let is_retained = creator.is_some_and(|creator| self.is_spend_retained(&creator, by));
+                let is_retained = creator.is_some_and(|creator| self.is_spend_record_retained(&creator, by));
                 let by = self.transaction_id(by).filter(|_| id == spent && is_retained);
                 (id, by.map_or(Fate::Absent, |by| Fate::Spent { by }))
             }
@@ -546,7 +560,8 @@ impl ReplayState {
         self.policies.apply(chunk);
         let rows: Vec<TransactionRow> = self.add_transaction_rows(chunk);
         for (terms, settled_by) in settled {
-            self.settled_terms.extend(self.transaction_row_index(settled_by).map(|row| (*terms, row)));
+            self.transaction_rows_by_settled_terms
+                .extend(self.transaction_row_index(settled_by).map(|row| (*terms, row)));
         }
         let find_row = |id: &TransactionId, hint: usize| {
             let has_id = |slot: usize| chunk.entries.get(slot).is_some_and(|entry| entry.id() == *id);
@@ -570,7 +585,7 @@ impl ReplayState {
                 Fate::Spent { by } => match find_row(&by, consumer_hint) {
                     Some((hint, consumer)) => {
                         consumer_hint = hint;
-                        StoredOutputState::Spent(consumer.row_index)
+                        StoredOutputState::SpentByTransactionRow(consumer.row_index)
                     }
                     None => StoredOutputState::Unknown,
                 },

@@ -8,7 +8,7 @@
 use std::fmt;
 
 /// Whether this build supports bug injection.
-pub const IS_ENABLED: bool = cfg!(feature = "injected-bugs");
+pub const IS_BUG_INJECTION_ENABLED: bool = cfg!(feature = "injected-bugs");
 
 macro_rules! injected_bugs {
     ($($(#[doc = $doc:literal])+ $name:ident;)+) => {

@@ -77,7 +77,7 @@ impl From<&GovernedSettings> for GovernedSettingsView {
             private: settings.is_private,
             prunes_unattested: settings.prunes_unattested,
             waits_for_archive: settings.waits_for_archive,
-            acknowledged_gaps: crate::proofs::batch_ranges(&settings.acknowledged_gaps),
+            acknowledged_gaps: crate::proofs::to_batch_range_views(&settings.acknowledged_gaps),
             stolen_keys_needed: settings.stolen_keys_needed(),
         }
     }

@@ -87,19 +87,19 @@ to_json! {
 
 /// Converts a proposal (terms and their allocations) to JSON. Expiry is evaluated at `log_time`.
 #[must_use]
-pub fn proposal(proposal: &Proposal, log_time: LogTime) -> Value {
+pub fn proposal_to_json(proposal: &Proposal, log_time: LogTime) -> Value {
     to_value(outputs::ProposalView::new(proposal, log_time))
 }
 
 /// Converts a receipt to JSON, including the encoded transaction and its events and references.
 #[must_use]
-pub fn receipt_with_transaction(receipt: &Receipt, transaction: Option<&[u8]>) -> Value {
+pub fn receipt_with_transaction_to_json(receipt: &Receipt, transaction: Option<&[u8]>) -> Value {
     to_value(receipts::ReceiptView::from(receipt).with_transaction(receipt, transaction))
 }
 
 /// Converts an attestation and its sequence number to JSON.
 #[must_use]
-pub fn attestation(number: u64, attestation: &Attestation) -> Value {
+pub fn attestation_to_json(number: u64, attestation: &Attestation) -> Value {
     to_value(proofs::AttestationView::new(number, attestation))
 }
 

@@ -227,7 +227,7 @@ pub struct BatchRangeView {
 
 /// Converts a set of batches to a list of contiguous ranges.
 #[must_use]
-pub fn batch_ranges(batches: &BatchSet) -> Vec<BatchRangeView> {
+pub fn to_batch_range_views(batches: &BatchSet) -> Vec<BatchRangeView> {
     batches.ranges().map(|range| BatchRangeView { first_batch: *range.start(), last_batch: *range.end() }).collect()
 }
 
@@ -236,8 +236,8 @@ impl ProofStatusView {
     #[must_use]
     pub fn new(status: &ProofStatus, coverage: &ProofCoverage) -> Self {
         Self {
-            gaps: batch_ranges(&coverage.proof_gaps),
-            acknowledged_gaps: batch_ranges(&coverage.acknowledged_gaps),
+            gaps: to_batch_range_views(&coverage.proof_gaps),
+            acknowledged_gaps: to_batch_range_views(&coverage.acknowledged_gaps),
             attestations: status.attestations,
             attested_batch: status.attested_batch,
             required: status.required,

@@ -51,7 +51,7 @@ impl From<&Receipt> for ReceiptView {
 impl ReceiptView {
     /// Adds the signed descriptions (names and decimal places) of the transaction's assets to the receipt.
     #[must_use]
-    pub fn with_descriptions(self, descriptions: &[SignedDescription]) -> Self {
+    pub fn with_asset_descriptions(self, descriptions: &[SignedDescription]) -> Self {
         Self { descriptions: (!descriptions.is_empty()).then(|| canonical_hex(&descriptions)), ..self }
     }
 

@@ -16,15 +16,15 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs calls to one PKCS#11 token on detached threads, and tracks the calls in flight. Clones share their state.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct CallRunner(Arc<Mutex<CallState>>);
+pub(crate) struct TokenCallRunner(Arc<Mutex<TokenCallTracker>>);
 
 #[derive(Debug, Default)]
-struct CallState {
+struct TokenCallTracker {
     call_deadlines: Vec<Instant>,
     last_response_at: Option<Instant>,
 }
 
-impl CallState {
+impl TokenCallTracker {
     /// Returns whether a new call may start. While the token is unresponsive, most calls fail immediately. An
     /// occasional retry is allowed, because a call on a lost connection may never return.
     fn allows_call(&self, now: Instant) -> bool {
@@ -36,7 +36,7 @@ impl CallState {
     }
 }
 
-impl CallRunner {
+impl TokenCallRunner {
     /// Starts `call` on a detached thread, and passes its result to the `deliver` callback.
     pub(crate) fn start<T>(
         &self,
@@ -46,7 +46,7 @@ impl CallRunner {
     ) -> Result<(), Fault> {
         let (mut state, shared, now) = (self.0.lock(), Arc::clone(&self.0), Instant::now());
         if !state.allows_call(now) {
-            return Err(Fault::Unresponsive);
+            return Err(Fault::TokenUnresponsive);
         }
         let run = move || {
             let result = call();
@@ -74,7 +74,7 @@ impl CallRunner {
     ) -> Result<T, Fault> {
         let (sender, receiver) = mpsc::channel();
         self.start(timeout, call, move |result| drop(sender.send(result)))?;
-        receiver.recv_timeout(timeout).or(Err(Fault::Unresponsive))
+        receiver.recv_timeout(timeout).or(Err(Fault::TokenUnresponsive))
     }
 }
 
@@ -95,7 +95,7 @@ mod tests {
             (vec![10, 25], 0, 35, true),
             (vec![10; THREADS_MAX], 11, 9_999, false),
         ] {
-            let state = CallState {
+            let state = TokenCallTracker {
                 call_deadlines: deadlines.into_iter().map(at).collect(),
                 last_response_at: Some(at(last_response)),
             };

@@ -19,7 +19,7 @@ pub enum Fault {
     TokenNotFound(Vec<String>),
     /// The token did not respond to a call before the deadline.
     #[error("the token is not responding: check the connection to the HSM, or allow more time with x-timeout=SECONDS")]
-    Unresponsive,
+    TokenUnresponsive,
     /// Several tokens match the URI.
     #[error("{0} tokens match the URI: select one with token= or serial=")]
     AmbiguousToken(usize),
@@ -61,7 +61,7 @@ pub enum Fault {
     #[error(
         "the token refused the operation ({0}): check that the token supports the algorithm and permits this use of the key"
     )]
-    Refused(String),
+    OperationRefused(String),
     /// A call failed for another reason, such as a lost connection.
     #[error("the token failed ({0}): check the connection to the HSM and the module's log")]
     DeviceError(String),
@@ -72,7 +72,7 @@ impl Fault {
     pub const fn is_transient(&self) -> bool {
         matches!(
             self,
-            Self::ModuleUnavailable(_) | Self::TokenNotFound(_) | Self::Unresponsive | Self::DeviceError(_)
+            Self::ModuleUnavailable(_) | Self::TokenNotFound(_) | Self::TokenUnresponsive | Self::DeviceError(_)
         )
     }
 
@@ -104,7 +104,7 @@ impl From<Error> for Fault {
             | KeyFunctionNotPermitted
             | MechanismInvalid
             | TemplateInconsistent
-            | TokenWriteProtected => Self::Refused(describe_error(&error)),
+            | TokenWriteProtected => Self::OperationRefused(describe_error(&error)),
             _ => Self::DeviceError(describe_error(&error)),
         }
     }

@@ -23,7 +23,7 @@ const KEY_GENERATION_TIMEOUT_FACTOR: u32 = 6;
 
 /// A private key in a PKCS#11 token.
 #[derive(Debug, Clone)]
-pub struct TokenKey(Arc<KeyState>);
+pub struct TokenSigningKey(Arc<KeyState>);
 
 #[derive(Debug)]
 struct KeyState {
@@ -42,7 +42,7 @@ struct KeyHealth {
     next_check_at: Option<Instant>,
 }
 
-impl TokenKey {
+impl TokenSigningKey {
     /// Creates a handle for a key whose public key is already known. The token is not contacted until the key is used.
     #[must_use]
     pub fn new(uri: &Uri, public: PublicKey) -> Self {
@@ -58,11 +58,13 @@ impl TokenKey {
     ///
     /// # Errors
     /// Fails under the same conditions as [`Self::open`].
-    pub fn find(uri: &Uri) -> Result<Self, Fault> {
+    pub fn open_with_deferred_login(uri: &Uri) -> Result<Self, Fault> {
         let (token, key_uri) = (Token::for_key(uri), uri.clone());
         let calls = token.call_runner.clone();
         let read = move || {
-            token.with_session(SessionAccess::Public, |pooled| Ok(object::find_public_key(&pooled.session, &key_uri)))
+            token.with_session(SessionAccess::WithoutLogin, |pooled| {
+                Ok(object::find_public_key(&pooled.session, &key_uri))
+            })
         };
         calls.run(uri.timeout, read)??.map_or_else(|| Self::open(uri), |public| Ok(Self::new(uri, public)))
     }
@@ -149,7 +151,7 @@ impl TokenKey {
         let (key, token, timeout, (sender, receiver)) =
             (Arc::clone(&self.0), self.token(), self.0.uri.timeout, oneshot::channel());
         token.call_runner.clone().start(timeout, move || call(&key, &token), |result| drop(sender.send(result)))?;
-        tokio::time::timeout(timeout, receiver).await.ok().and_then(Result::ok).unwrap_or(Err(Fault::Unresponsive))
+        tokio::time::timeout(timeout, receiver).await.ok().and_then(Result::ok).unwrap_or(Err(Fault::TokenUnresponsive))
     }
 
     fn token(&self) -> Arc<Token> {

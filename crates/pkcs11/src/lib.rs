@@ -17,9 +17,9 @@ mod object;
 mod key;
 
 pub use fault::Fault;
-pub use key::{TEST_MESSAGE, TokenKey};
+pub use key::{TEST_MESSAGE, TokenSigningKey};
 pub use module::close_sessions;
 pub use object::Algorithm;
-pub use rejections::set_fallback_directory;
+pub use rejections::set_rejected_pins_fallback_directory;
 pub use token::clear_rejected_pins;
 pub use uri::Uri;

@@ -15,7 +15,7 @@ use cryptoki::session::Session;
 use cryptoki::slot::{Slot, SlotInfo, TokenInfo};
 use seams::sync::{Mutex, RwLock};
 
-use crate::calls::CallRunner;
+use crate::calls::TokenCallRunner;
 use crate::fault::describe_error;
 use crate::uri::{PinSource, trim_padding};
 use crate::{Fault, Uri};
@@ -24,7 +24,7 @@ use crate::{Fault, Uri};
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the remaining slots after a matching token is found, in order to detect a URI that matches
 /// several tokens.
-const OTHER_SLOTS_TIMEOUT: Duration = Duration::from_secs(1);
+const DUPLICATE_TOKEN_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum interval between two resets of the vendor's library.
 const RESET_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between library resets while other tokens are reachable. It is longer because a reset forces
@@ -41,7 +41,7 @@ pub(crate) struct Module {
     library: OnceLock<Pkcs11>,
     /// Whether this crate initialised the PKCS#11 library. This crate never finalises a library that other code in the
     /// process initialised.
-    owns_library: AtomicBool,
+    was_initialised_by_this_crate: AtomicBool,
     /// Whether this crate initialised the library in a parent process, before a fork. If so, the child process
     /// finalises the library only to recover from a failure.
     is_inherited_from_parent: bool,
@@ -50,16 +50,16 @@ pub(crate) struct Module {
     /// write lock.
     finalization_lock: RwLock<()>,
     last_reset_at: Mutex<Option<Instant>>,
-    slots: Mutex<BTreeMap<u64, Arc<SlotState>>>,
+    slot_states_by_id: Mutex<BTreeMap<u64, Arc<SlotState>>>,
     /// The idle sessions, by token URI.
-    pub(crate) idle_sessions: Mutex<BTreeMap<Uri, Vec<PooledSession>>>,
+    pub(crate) idle_sessions_by_token: Mutex<BTreeMap<Uri, Vec<PooledSession>>>,
     /// The tokens whose last connection attempt succeeded.
     pub(crate) reachable_tokens: Mutex<BTreeSet<Uri>>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct SlotState {
-    token_search_runner: CallRunner,
+    token_search_runner: TokenCallRunner,
     /// The PIN source that the last login to this slot used. The mutex is held throughout a login.
     pub(crate) login_pin_source: Mutex<Option<PinSource>>,
 }
@@ -79,7 +79,7 @@ pub fn close_sessions() -> bool {
     let (sender, finished) = mpsc::channel::<()>();
     for (_, module) in MODULES.lock().iter().filter(|((owner, _), _)| *owner == process::id()) {
         let (module, running) = (Arc::clone(module), sender.clone());
-        drop(CallRunner::default().start(CLOSE_TIMEOUT, move || module.close(), move |()| drop(running)));
+        drop(TokenCallRunner::default().start(CLOSE_TIMEOUT, move || module.close(), move |()| drop(running)));
     }
     drop(sender);
     finished.recv_timeout(CLOSE_TIMEOUT) == Err(mpsc::RecvTimeoutError::Disconnected)
@@ -90,8 +90,9 @@ impl Module {
     pub(crate) fn for_path(path: &Path) -> Arc<Self> {
         let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let mut modules = MODULES.lock();
-        let is_inherited =
-            modules.values().any(|other| other.path == path && other.owns_library.load(Ordering::Relaxed));
+        let is_inherited = modules
+            .values()
+            .any(|other| other.path == path && other.was_initialised_by_this_crate.load(Ordering::Relaxed));
         let entry = modules.entry((process::id(), path.clone()));
         Arc::clone(
             entry.or_insert_with(|| Arc::new(Self { path, is_inherited_from_parent: is_inherited, ..Self::default() })),
@@ -111,8 +112,8 @@ impl Module {
         Ok(self.library.get_or_init(|| library))
     }
 
-    pub(crate) fn slot(&self, slot: Slot) -> Arc<SlotState> {
-        Arc::clone(self.slots.lock().entry(slot.id()).or_default())
+    pub(crate) fn slot_state(&self, slot: Slot) -> Arc<SlotState> {
+        Arc::clone(self.slot_states_by_id.lock().entry(slot.id()).or_default())
     }
 
     /// Resets the library by finalising it, because many modules reconnect or detect tokens only during initialisation.
@@ -125,7 +126,7 @@ impl Module {
             true => last_reset_at.is_none_or(|last_reset_at| last_reset_at.elapsed() >= RESET_INTERVAL),
             false => last_reset_at.get_or_insert_with(Instant::now).elapsed() >= RESET_INTERVAL_WHILE_IN_USE,
         };
-        if !is_due || !(self.is_inherited_from_parent || self.owns_library.load(Ordering::Relaxed)) {
+        if !is_due || !(self.is_inherited_from_parent || self.was_initialised_by_this_crate.load(Ordering::Relaxed)) {
             return false;
         }
         *last_reset_at = Some(Instant::now());
@@ -138,7 +139,7 @@ impl Module {
         drop(reset_guard);
         // Poll for the write lock, because a waiting writer would block calls to healthy tokens.
         let deadline = Instant::now() + 2 * CLOSE_TIMEOUT;
-        while self.owns_library.load(Ordering::Relaxed) && Instant::now() < deadline {
+        while self.was_initialised_by_this_crate.load(Ordering::Relaxed) && Instant::now() < deadline {
             if let Some(_exclusive) = self.finalization_lock.try_write() {
                 self.finalize();
                 return;
@@ -154,7 +155,7 @@ impl Module {
 
     /// Closes all idle sessions. Uses one thread per token, so that an unresponsive token does not delay the others.
     fn close_idle_sessions(&self) {
-        let idle = mem::take(&mut *self.idle_sessions.lock());
+        let idle = mem::take(&mut *self.idle_sessions_by_token.lock());
         thread::scope(|scope| idle.into_values().for_each(|sessions| drop(scope.spawn(|| drop(sessions)))));
     }
 
@@ -162,7 +163,7 @@ impl Module {
         let (_guard, library) = (self.initialization_lock.lock(), self.library()?);
         match library.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
             Ok(()) => {
-                self.owns_library.store(true, Ordering::Relaxed);
+                self.was_initialised_by_this_crate.store(true, Ordering::Relaxed);
                 self.close_idle_sessions();
                 Ok(library)
             }
@@ -193,7 +194,7 @@ impl Module {
                 Ok((slot, module.library()?.get_slot_info(slot)?, module.token_info(slot)?))
             };
             faults.extend(
-                self.slot(slot)
+                self.slot_state(slot)
                     .token_search_runner
                     .start(uri.timeout, read, move |found| drop(sender.send(found)))
                     .err(),
@@ -201,7 +202,8 @@ impl Module {
         }
         drop(sender);
         loop {
-            let timeout = if matching.is_empty() { uri.timeout } else { OTHER_SLOTS_TIMEOUT.min(uri.timeout / 2) };
+            let timeout =
+                if matching.is_empty() { uri.timeout } else { DUPLICATE_TOKEN_SEARCH_TIMEOUT.min(uri.timeout / 2) };
             match responses.recv_timeout(timeout) {
                 Ok(Ok((slot, slot_info, token))) if token.token_initialized() => {
                     labels.push(trim_padding(token.label()).to_owned());
@@ -223,7 +225,7 @@ impl Module {
                     }
                 }
                 Ok(other) => faults.extend(other.err()),
-                Err(mpsc::RecvTimeoutError::Timeout) => break faults.push(Fault::Unresponsive),
+                Err(mpsc::RecvTimeoutError::Timeout) => break faults.push(Fault::TokenUnresponsive),
                 Err(mpsc::RecvTimeoutError::Disconnected) => break,
             }
         }

@@ -19,7 +19,7 @@ const ED25519_NAME: &[u8] = b"\x13\x0cedwards25519";
 const ED25519_LEGACY_OID: &[u8] = &[0x06, 0x09, 0x2b, 0x06, 0x01, 0x04, 0x01, 0xda, 0x47, 0x0f, 0x01];
 /// The DER encoding of the object identifier 1.2.840.10045.3.1.7 (RFC 5480).
 const P256_OID: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
-const UNSUPPORTED_ALGORITHM: Fault =
+const UNSUPPORTED_ALGORITHM_FAULT: Fault =
     Fault::UnusableKey("the key is neither an Ed25519 nor a P-256 key: select or create one that is");
 
 /// A signature algorithm that the ledger accepts.
@@ -66,7 +66,7 @@ fn read_key_algorithm(session: &Session, key: ObjectHandle) -> Result<Algorithm,
     match session.get_attributes(key, &[AttributeType::KeyType, AttributeType::EcParams])?.as_slice() {
         [Attribute::KeyType(kind), ..] if *kind == KeyType::EC_EDWARDS => Ok(Algorithm::Ed25519),
         [_, Attribute::EcParams(curve)] if curve == P256_OID => Ok(Algorithm::P256),
-        _ => Err(UNSUPPORTED_ALGORITHM),
+        _ => Err(UNSUPPORTED_ALGORITHM_FAULT),
     }
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn read_public_key(session: &Session, private: ObjectHandle) -> Resul
         if let [public] = session.find_objects(&template)?.as_slice()
             && let [Attribute::EcPoint(point)] = session.get_attributes(*public, &[AttributeType::EcPoint])?.as_slice()
         {
-            return decode_point(algorithm, point).ok_or(UNSUPPORTED_ALGORITHM);
+            return decode_point(algorithm, point).ok_or(UNSUPPORTED_ALGORITHM_FAULT);
         }
     }
     Err(Fault::UnusableKey(
@@ -144,11 +144,11 @@ pub(crate) fn generate_key_pair(session: &Session, uri: &Uri, algorithm: Algorit
             [&identifiers[..], &[Token(true), Private(is_private), Verify(true), EcParams(curve.to_vec())]].concat();
         match session.generate_key_pair(&mechanism, &public, &private).map_err(Fault::from) {
             // Retry only after a refusal. After any other error, the token may have created the key.
-            Err(fault @ Fault::Refused(_)) => refusal = refusal.or(Some(fault)),
+            Err(fault @ Fault::OperationRefused(_)) => refusal = refusal.or(Some(fault)),
             generated => return Ok(generated?.1),
         }
     }
-    Err(refusal.unwrap_or(UNSUPPORTED_ALGORITHM))
+    Err(refusal.unwrap_or(UNSUPPORTED_ALGORITHM_FAULT))
 }
 
 pub(crate) fn sign(

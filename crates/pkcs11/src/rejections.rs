@@ -18,14 +18,14 @@ use seams::sync::Mutex;
 use crate::Fault;
 use crate::uri::PinSource;
 
-static FALLBACK_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
+static REJECTED_PINS_FALLBACK_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 /// The PIN rejections that could not be written to disk. Each entry is the name of the token's rejection file and the
 /// line that should have been appended.
-static UNSAVED_REJECTIONS: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
+static UNSAVED_PIN_REJECTIONS: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
 
 /// Sets where rejected PINs are recorded if the user has no writable home directory, as in most containers.
-pub fn set_fallback_directory(directory: PathBuf) {
-    FALLBACK_DIRECTORY.get_or_init(|| directory);
+pub fn set_rejected_pins_fallback_directory(directory: PathBuf) {
+    REJECTED_PINS_FALLBACK_DIRECTORY.get_or_init(|| directory);
 }
 
 /// The record of the PINs that a token has rejected. The file is locked while this value exists, so that concurrent
@@ -44,7 +44,7 @@ impl RejectedPins {
         let directories = [
             path_from_env("XDG_STATE_HOME").map(|state| state.join("seriatim/rejected-pins")),
             path_from_env("HOME").map(|home| home.join(".local/state/seriatim/rejected-pins")),
-            FALLBACK_DIRECTORY.get().map(|directory| directory.join("rejected-pins")),
+            REJECTED_PINS_FALLBACK_DIRECTORY.get().map(|directory| directory.join("rejected-pins")),
             user.map(|user| env::temp_dir().join(format!("seriatim-rejected-pins-{user}"))),
         ];
         let open = |directory: PathBuf| {
@@ -61,7 +61,7 @@ impl RejectedPins {
     /// Fails if the token has already rejected this PIN. `version` comes from `pin_source_version`, and identifies the
     /// file or environment variable that supplies the PIN.
     pub(crate) fn check_not_rejected(&mut self, version: &str) -> Result<(), Fault> {
-        if UNSAVED_REJECTIONS.lock().contains(&(self.file_name.clone(), version.to_owned())) {
+        if UNSAVED_PIN_REJECTIONS.lock().contains(&(self.file_name.clone(), version.to_owned())) {
             return Err(Fault::PinPreviouslyRejected(None));
         }
         let (Some((path, file)), mut text) = (&mut self.file, String::new()) else { return Ok(()) };
@@ -74,12 +74,12 @@ impl RejectedPins {
     pub(crate) fn add(self, version: String) {
         let append = |(_, mut file): (_, File)| writeln!(file, "{version}").and_then(|()| file.sync_all()).is_ok();
         if !self.file.is_some_and(append) {
-            UNSAVED_REJECTIONS.lock().insert((self.file_name, version));
+            UNSAVED_PIN_REJECTIONS.lock().insert((self.file_name, version));
         }
     }
 
     pub(crate) fn clear(self) -> io::Result<()> {
-        UNSAVED_REJECTIONS.lock().retain(|(name, _)| *name != self.file_name);
+        UNSAVED_PIN_REJECTIONS.lock().retain(|(name, _)| *name != self.file_name);
         self.file.map_or(Ok(()), |(_, file)| file.set_len(0))
     }
 }

@@ -11,7 +11,7 @@ use cryptoki::types::AuthPin;
 use seams::sync::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::calls::CallRunner;
+use crate::calls::TokenCallRunner;
 use crate::module::{CLOSE_TIMEOUT, Module, PooledSession};
 use crate::rejections::{RejectedPins, pin_source_version};
 use crate::{Fault, Uri};
@@ -32,14 +32,14 @@ pub(crate) struct Token {
     uri: Uri,
     process_id: u32,
     module: Arc<Module>,
-    pub(crate) call_runner: CallRunner,
+    pub(crate) call_runner: TokenCallRunner,
     pub(crate) signing_permits: Arc<Semaphore>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SessionAccess {
     /// Access to public objects, which needs no login.
-    Public,
+    WithoutLogin,
     ReadOnly,
     ReadWrite,
 }
@@ -67,7 +67,7 @@ impl Token {
                 uri,
                 process_id: process,
                 module,
-                call_runner: CallRunner::default(),
+                call_runner: TokenCallRunner::default(),
                 signing_permits: permits,
             });
             *cached_token = Arc::downgrade(&token);
@@ -88,14 +88,14 @@ impl Token {
     ) -> Result<T, Fault> {
         let run = |mut pooled| {
             call(&mut pooled).inspect(|_| {
-                if access != SessionAccess::Public {
+                if access != SessionAccess::WithoutLogin {
                     self.release_session(pooled)
                 }
             })
         };
         if access == SessionAccess::ReadOnly {
             let _reset_guard = self.module.prevent_reset();
-            let idle = self.module.idle_sessions.lock().get_mut(&self.uri).and_then(Vec::pop);
+            let idle = self.module.idle_sessions_by_token.lock().get_mut(&self.uri).and_then(Vec::pop);
             if let Some(Ok(result)) = idle.map(run) {
                 return Ok(result);
             }
@@ -108,7 +108,7 @@ impl Token {
             } else {
                 library.open_ro_session(slot)
             }?;
-            if access != SessionAccess::Public {
+            if access != SessionAccess::WithoutLogin {
                 self.log_in(&session, slot, token)?;
             }
             run(PooledSession { session, key_handles: BTreeMap::new() })
@@ -137,12 +137,12 @@ impl Token {
     /// Closes the idle sessions that are no longer logged in. The module may reuse their handles, so closing them later
     /// could close a new session.
     fn close_lost_sessions(&self) {
-        let idle = self.module.idle_sessions.lock().remove(&self.uri).unwrap_or_default();
+        let idle = self.module.idle_sessions_by_token.lock().remove(&self.uri).unwrap_or_default();
         idle.into_iter().filter(|pooled| is_logged_in(&pooled.session)).for_each(|pooled| self.release_session(pooled));
     }
 
     fn release_session(&self, pooled: PooledSession) {
-        let mut idle = self.module.idle_sessions.lock();
+        let mut idle = self.module.idle_sessions_by_token.lock();
         let sessions = idle.entry(self.uri.clone()).or_default();
         if sessions.len() < SESSIONS_MAX {
             sessions.push(pooled);
@@ -150,7 +150,7 @@ impl Token {
     }
 
     fn log_in(&self, session: &Session, slot: Slot, token: &TokenInfo) -> Result<(), Fault> {
-        let state = self.module.slot(slot);
+        let state = self.module.slot_state(slot);
         let mut login = state.login_pin_source.lock();
         if is_logged_in(session) {
             return match (&*login, &self.uri.pin_source) {
@@ -190,7 +190,8 @@ impl Token {
         let was_counted = |after: TokenInfo| {
             after.user_pin_final_try() || (after.user_pin_count_low() && !token.user_pin_count_low())
         };
-        if !matches!(fault, Fault::WrongPin | Fault::Refused(_)) && !self.module.token_info(slot).is_ok_and(was_counted)
+        if !matches!(fault, Fault::WrongPin | Fault::OperationRefused(_))
+            && !self.module.token_info(slot).is_ok_and(was_counted)
         {
             return Err(fault);
         }
@@ -210,7 +211,7 @@ impl Drop for Token {
         let (module, uri) = (Arc::clone(&self.module), self.uri.clone());
         drop(self.call_runner.run(CLOSE_TIMEOUT, move || {
             let _reset_guard = module.prevent_reset();
-            let sessions = module.idle_sessions.lock().remove(&uri);
+            let sessions = module.idle_sessions_by_token.lock().remove(&uri);
             drop(sessions);
         }));
     }

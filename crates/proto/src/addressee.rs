@@ -10,7 +10,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use crate::{ConversionFault, Problem, ProblemKind, convert, wire};
 
 /// The metadata key for the hash of the ledger's name, in hexadecimal.
-const LEDGER_METADATA_KEY: &str = "seriatim-ledger";
+const LEDGER_ID_METADATA_KEY: &str = "seriatim-ledger";
 /// The metadata key for the ledger's incarnation, in hexadecimal.
 const INCARNATION_METADATA_KEY: &str = "seriatim-incarnation";
 /// The tag in an error's [`Problem::resource`] field that identifies the error as a [`LedgerMismatch`].
@@ -63,7 +63,7 @@ impl Addressee {
                 metadata.insert(key, value);
             }
         };
-        insert(LEDGER_METADATA_KEY, self.ledger.to_string());
+        insert(LEDGER_ID_METADATA_KEY, self.ledger.to_string());
         if let Some(incarnation) = self.incarnation {
             insert(INCARNATION_METADATA_KEY, hex::encode(incarnation));
         }
@@ -74,12 +74,16 @@ impl Addressee {
     /// # Errors
     /// If a value is malformed, or there is an incarnation without a ledger.
     pub fn named_in(metadata: &MetadataMap) -> Result<Option<Self>, Problem> {
-        match (read_hex_value(metadata, LEDGER_METADATA_KEY)?, read_hex_value(metadata, INCARNATION_METADATA_KEY)?) {
+        match (
+            read_hex_value(metadata, LEDGER_ID_METADATA_KEY)?,
+            read_hex_value(metadata, INCARNATION_METADATA_KEY)?,
+        ) {
             (Some(ledger), incarnation) => Ok(Some(Self { ledger: ClusterId::from_bytes(ledger), incarnation })),
             (None, None) => Ok(None),
-            (None, Some(_)) => {
-                Err(Problem::bad_request(LEDGER_METADATA_KEY, format!("is required with {INCARNATION_METADATA_KEY}")))
-            }
+            (None, Some(_)) => Err(Problem::bad_request(
+                LEDGER_ID_METADATA_KEY,
+                format!("is required with {INCARNATION_METADATA_KEY}"),
+            )),
         }
     }
 
@@ -129,19 +133,19 @@ impl LedgerMismatch {
     #[must_use]
     pub fn of(problem: &Problem) -> Option<Self> {
         let (_, name) = problem.resource.as_ref().filter(|(kind, _)| kind == MISMATCH_RESOURCE_KIND)?;
-        [Self::OtherLedger, Self::OtherIncarnation, Self::SeveralLedgers].into_iter().find(|it| it.name() == name)
+        [Self::OtherLedger, Self::OtherIncarnation, Self::SeveralLedgers].into_iter().find(|it| it.wire_name() == name)
     }
 
     /// Creates an error that reports this mismatch.
     #[must_use]
     pub fn problem(self, kind: ProblemKind, message: String) -> Problem {
         Problem {
-            resource: Some((MISMATCH_RESOURCE_KIND.to_owned(), self.name().to_owned())),
+            resource: Some((MISMATCH_RESOURCE_KIND.to_owned(), self.wire_name().to_owned())),
             ..Problem::new(kind, message)
         }
     }
 
-    const fn name(self) -> &'static str {
+    const fn wire_name(self) -> &'static str {
         match self {
             Self::OtherLedger => "other-ledger",
             Self::OtherIncarnation => "other-incarnation",
@@ -198,9 +202,9 @@ mod tests {
             addressee.name_in(&mut metadata);
             assert_eq!(Addressee::named_in(&metadata), Ok(Some(addressee)));
         }
-        metadata.insert(LEDGER_METADATA_KEY, MetadataValue::from_static("venue"));
+        metadata.insert(LEDGER_ID_METADATA_KEY, MetadataValue::from_static("venue"));
         assert_eq!(Addressee::named_in(&metadata).unwrap_err().kind, ProblemKind::BadRequest);
-        metadata.remove(LEDGER_METADATA_KEY);
+        metadata.remove(LEDGER_ID_METADATA_KEY);
         assert_eq!(Addressee::named_in(&metadata).unwrap_err().kind, ProblemKind::BadRequest);
     }
 }

@@ -17,7 +17,7 @@ pub use assets::{AssetStatus, UndescribedUse};
 pub use books::{Balances, BatchChanges, LogPosition, REFERENCES_PER_LOOKUP_MAX};
 pub use cluster::{Cluster, Member, limits, limits_to_wire};
 pub use coverage::{batch_set_from_wire, batch_set_to_wire};
-pub use events::{BatchEvents, asset, asset_to_wire, description, event_to_wire, reference, reference_to_wire};
+pub use events::{BatchEvents, asset, asset_to_wire, description, event_to_wire, party_reference_to_wire, reference};
 pub use fields::{Identifier, decode_canonical, identifier, parse_field};
 pub use outcomes::{Answer, Decision, SubmissionResult, TransactionStatus, submission_transactions};
 pub use outputs::{Consumed, Proposal, unspent_output_from_wire, unspent_output_to_wire};

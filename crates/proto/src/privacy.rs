@@ -18,7 +18,7 @@ pub enum CredentialRefusal {
     Invalid,
     /// A stream was closed because its read credential is no longer valid, or because the ledger became private.
     /// Contains the batch at which to resume; all earlier batches have been delivered.
-    StreamEnded(u64),
+    StreamClosedBeforeBatch(u64),
 }
 
 impl CredentialRefusal {
@@ -29,7 +29,7 @@ impl CredentialRefusal {
         match name.as_str() {
             "needed" => Some(Self::Missing),
             "invalid" => Some(Self::Invalid),
-            other => other.strip_prefix(RESUME_BATCH_PREFIX)?.parse().ok().map(Self::StreamEnded),
+            other => other.strip_prefix(RESUME_BATCH_PREFIX)?.parse().ok().map(Self::StreamClosedBeforeBatch),
         }
     }
 
@@ -39,7 +39,7 @@ impl CredentialRefusal {
         let name = match self {
             Self::Missing => "needed".to_owned(),
             Self::Invalid => "invalid".to_owned(),
-            Self::StreamEnded(batch) => format!("{RESUME_BATCH_PREFIX}{batch}"),
+            Self::StreamClosedBeforeBatch(batch) => format!("{RESUME_BATCH_PREFIX}{batch}"),
         };
         Problem {
             resource: Some((CREDENTIAL_RESOURCE_KIND.to_owned(), name)),
@@ -75,7 +75,9 @@ mod tests {
 
     #[test]
     fn a_refusal_round_trips_through_grpc() {
-        for refusal in [CredentialRefusal::Missing, CredentialRefusal::Invalid, CredentialRefusal::StreamEnded(17)] {
+        for refusal in
+            [CredentialRefusal::Missing, CredentialRefusal::Invalid, CredentialRefusal::StreamClosedBeforeBatch(17)]
+        {
             assert_eq!(
                 CredentialRefusal::from_problem(&Problem::from(tonic::Status::from(refusal.into_problem("why")))),
                 Some(refusal)

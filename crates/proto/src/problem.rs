@@ -8,7 +8,7 @@ mod abridge;
 mod status;
 mod wallet;
 
-pub use abridge::{MESSAGE_BYTES_MAX, REPORT_BYTES_MAX, shorten_message};
+pub use abridge::{ERROR_LIST_BYTES_MAX, MESSAGE_BYTES_MAX, shorten_message};
 pub use status::ERROR_DOMAIN;
 pub use wallet::codes;
 
@@ -382,7 +382,7 @@ pub fn catalogue() -> impl Iterator<Item = CatalogueEntry> {
         .iter()
         .map(CatalogueEntry::from_rejection)
         .chain(CATALOGUE.iter().map(CatalogueEntry::from_problem))
-        .chain(wallet::CATALOGUE.iter().copied())
+        .chain(wallet::WALLET_ERROR_CATALOGUE.iter().copied())
 }
 
 /// Returns the catalogue entry for an error code.

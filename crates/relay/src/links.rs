@@ -32,7 +32,7 @@ impl SiteLinks {
     }
 
     /// Queues bytes on a link, and returns their arrival time.
-    pub fn enqueue(&self, from: usize, to: usize, bytes: usize) -> Instant {
+    pub fn schedule_arrival(&self, from: usize, to: usize, bytes: usize) -> Instant {
         let mut sent_at = Instant::now();
         if let Some(rate) = self.topology.bandwidth(from, to) {
             let mut links = self.busy_until_by_link.lock().unwrap_or_else(PoisonError::into_inner);
@@ -44,10 +44,10 @@ impl SiteLinks {
         sent_at + self.topology.one_way_delay(from, to)
     }
 
-    /// Queues bytes on a link and returns their arrival time, like [`Self::enqueue`]. Waits while the queue is long, so
-    /// that one connection cannot starve the others.
-    pub async fn transmit(&self, from: usize, to: usize, bytes: usize) -> Instant {
-        let arrival = self.enqueue(from, to, bytes);
+    /// Queues bytes on a link and returns their arrival time, like [`Self::schedule_arrival`]. Waits while the queue is
+    /// long, so that one connection cannot starve the others.
+    pub async fn schedule_arrival_with_backpressure(&self, from: usize, to: usize, bytes: usize) -> Instant {
+        let arrival = self.schedule_arrival(from, to, bytes);
         let resume = arrival.checked_sub(self.topology.one_way_delay(from, to) + QUEUE_DELAY_MAX);
         if let Some(resume) = resume.filter(|resume| *resume > Instant::now()) {
             sleep_until(resume).await;

@@ -41,23 +41,29 @@ impl Relay {
         Self { state: Arc::new(relay_state), listeners: JoinSet::new() }
     }
 
-    /// Records that the process `pid` runs the node or validator number `index`, which determines its emulated site.
-    /// Unregistered processes belong to the first site.
-    pub fn register_process(&self, pid: u32, index: usize) {
-        let site = self.state.links.topology().site_for_index(index);
+    /// Records that the process `pid` runs the node or validator number `process_index`, which determines its emulated
+    /// site. Unregistered processes belong to the first site.
+    pub fn assign_process_to_site(&self, pid: u32, process_index: usize) {
+        let site = self.state.links.topology().site_for_process(process_index);
         self.state.sites_by_pid.lock().unwrap_or_else(PoisonError::into_inner).insert(pid, site);
     }
 
-    /// Starts relaying connections from `listen` to `target`, and returns the bound address. `index` identifies the
-    /// target node or validator, and determines its emulated site.
+    /// Starts relaying connections from `listen` to `target`, and returns the bound address. `target_process_index`
+    /// identifies the target node or validator, and determines its emulated site.
     ///
     /// # Errors
     /// If the address cannot be bound.
-    pub fn forward(&mut self, listen: SocketAddr, target: SocketAddr, index: usize) -> io::Result<SocketAddr> {
+    pub fn start_forwarding(
+        &mut self,
+        listen: SocketAddr,
+        target: SocketAddr,
+        target_process_index: usize,
+    ) -> io::Result<SocketAddr> {
         let listener = std::net::TcpListener::bind(listen)?;
         listener.set_nonblocking(true)?;
         let (address, listener) = (listener.local_addr()?, TcpListener::from_std(listener)?);
-        let (shared, site) = (Arc::clone(&self.state), self.state.links.topology().site_for_index(index));
+        let (shared, site) =
+            (Arc::clone(&self.state), self.state.links.topology().site_for_process(target_process_index));
         self.listeners.spawn(async move {
             loop {
                 match listener.accept().await {
@@ -101,7 +107,7 @@ async fn forward_with_delay(
     let read_loop = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = input.read(&mut buffer).await {
-            let arrival = links.transmit(from, to, count).await;
+            let arrival = links.schedule_arrival_with_backpressure(from, to, count).await;
             in_flight.send((arrival, buffer[..count].to_vec())).await.map_err(io::Error::other)?;
         }
         Ok(())

@@ -8,7 +8,7 @@ const SITE_COUNT_DEFAULT: usize = 3;
 const SITES_MAX: usize = 5;
 const RTT_MAX: Duration = Duration::from_millis(500);
 /// The minimum bandwidth of an emulated link, in bytes per second. A slower link cannot carry the cluster's heartbeats.
-const BANDWIDTH_MIN: u64 = 100_000;
+const LINK_BYTES_PER_SECOND_MIN: u64 = 100_000;
 
 /// The latency and bandwidth of the links between emulated sites. Sites are numbered from 0 in code, and from 1 on the
 /// command line.
@@ -33,11 +33,11 @@ impl Topology {
 
     /// Returns the emulated site that hosts the node or validator with this index. Sites are assigned round-robin.
     #[must_use]
-    pub fn site_for_index(&self, index: usize) -> usize {
+    pub fn site_for_process(&self, process_index: usize) -> usize {
         let rtt_site_pairs = self.rtt.iter().flat_map(|rtt| rtt.values_by_site_pair.keys());
         let site_pairs =
             rtt_site_pairs.chain(self.bandwidth.iter().flat_map(|bandwidth| bandwidth.values_by_site_pair.keys()));
-        index % site_pairs.map(|(_, higher)| higher + 1).fold(SITE_COUNT_DEFAULT, usize::max)
+        process_index % site_pairs.map(|(_, higher)| higher + 1).fold(SITE_COUNT_DEFAULT, usize::max)
     }
 
     /// The longest round trip in milliseconds, if any is emulated.
@@ -47,7 +47,7 @@ impl Topology {
     }
 
     /// Returns the name and value of the `--rtt` and `--bandwidth` flags, for each flag that was given.
-    pub fn flags(&self) -> impl Iterator<Item = (&'static str, String)> {
+    pub fn command_line_flags(&self) -> impl Iterator<Item = (&'static str, String)> {
         let rtt = self.rtt.iter().map(|rtt| ("rtt", rtt.flag_text.clone()));
         rtt.chain(self.bandwidth.iter().map(|bandwidth| ("bandwidth", bandwidth.flag_text.clone())))
     }
@@ -134,7 +134,7 @@ fn parse_bandwidth(text: &str) -> Result<NonZeroU64, String> {
         _ => return Err(invalid()),
     };
     let rate = number.parse().ok().and_then(|number| factor.checked_mul(number));
-    rate.filter(|rate| *rate >= BANDWIDTH_MIN).and_then(NonZeroU64::new).ok_or_else(invalid)
+    rate.filter(|rate| *rate >= LINK_BYTES_PER_SECOND_MIN).and_then(NonZeroU64::new).ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -149,7 +149,7 @@ mod tests {
         let delays = [(0, 0), (0, 1), (0, 2), (2, 0)].map(|(from, to)| topology.one_way_delay(from, to).as_millis());
         assert_eq!((delays, topology.rtt_max_ms()), ([0, 35, 125, 125], Some(250)));
         assert_eq!((topology.bandwidth(1, 0), topology.bandwidth(0, 2)), (NonZeroU64::new(1_000_000), None));
-        assert_eq!((topology.site_for_index(4), Topology::parse("1-5=9", None).unwrap().site_for_index(4)), (1, 4));
+        assert_eq!((topology.site_for_process(4), Topology::parse("1-5=9", None).unwrap().site_for_process(4)), (1, 4));
     }
 
     #[test]

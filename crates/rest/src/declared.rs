@@ -29,7 +29,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The kind of request body that a route accepts.
 #[derive(Debug, Clone, Copy)]
-pub enum DeclaredBody {
+pub enum AcceptedRequestBody {
     /// No body, or an empty placeholder such as `{}`.
     None,
     /// A form with these fields. A trailing `*` matches every field name with that prefix.
@@ -46,10 +46,10 @@ pub struct DeclaredRoutes(Vec<DeclaredRoute>);
 struct DeclaredRoute {
     method: String,
     path: String,
-    parameters: Vec<String>,
+    query_parameter_names: Vec<String>,
     /// The query parameters that may be repeated.
     repeatable_parameters: Vec<String>,
-    body: DeclaredBody,
+    body: AcceptedRequestBody,
 }
 
 /// Adds middleware that refuses undeclared parameters and bodies to the existing routes of `router`. `declare` returns
@@ -80,12 +80,12 @@ impl DeclaredRoutes {
                 routes.push(DeclaredRoute {
                     method: method.to_ascii_uppercase(),
                     path: path.clone(),
-                    parameters: in_query.clone().filter_map(name).collect(),
+                    query_parameter_names: in_query.clone().filter_map(name).collect(),
                     repeatable_parameters: in_query.filter(is_list).filter_map(name).collect(),
                     body: if operation["requestBody"].is_null() {
-                        DeclaredBody::None
+                        AcceptedRequestBody::None
                     } else {
-                        DeclaredBody::CheckedByHandler
+                        AcceptedRequestBody::CheckedByHandler
                     },
                 });
             }
@@ -95,12 +95,12 @@ impl DeclaredRoutes {
 
     /// Declares an additional route that is not in the OpenAPI document.
     #[must_use]
-    pub fn with_route(mut self, method: &str, path: &str, parameters: &[&str], body: DeclaredBody) -> Self {
+    pub fn with_route(mut self, method: &str, path: &str, parameters: &[&str], body: AcceptedRequestBody) -> Self {
         let parameters = parameters.iter().map(|name| (*name).to_owned()).collect();
         self.0.push(DeclaredRoute {
             method: method.to_owned(),
             path: path.to_owned(),
-            parameters,
+            query_parameter_names: parameters,
             repeatable_parameters: vec![],
             body,
         });
@@ -111,7 +111,7 @@ impl DeclaredRoutes {
         let (parts, body) = request.into_parts();
         let route = self.find_route(&parts.method, parts.uri.path());
         let (parameters, repeatable_parameters) =
-            route.map_or((&[][..], &[][..]), |route| (&route.parameters, &route.repeatable_parameters));
+            route.map_or((&[][..], &[][..]), |route| (&route.query_parameter_names, &route.repeatable_parameters));
         check_url_encoded_pairs(
             "parameter",
             parts.uri.query().unwrap_or_default().as_bytes(),
@@ -119,10 +119,10 @@ impl DeclaredRoutes {
             repeatable_parameters,
         )?;
         check_headers(&parts.headers)?;
-        let body = match route.map_or(DeclaredBody::None, |route| route.body) {
-            DeclaredBody::CheckedByHandler => body,
-            DeclaredBody::None if body.is_end_stream() => body,
-            DeclaredBody::None => {
+        let body = match route.map_or(AcceptedRequestBody::None, |route| route.body) {
+            AcceptedRequestBody::CheckedByHandler => body,
+            AcceptedRequestBody::None if body.is_end_stream() => body,
+            AcceptedRequestBody::None => {
                 match read_body(body, EMPTY_BODY_BYTES_MAX).await.as_deref().map(<[u8]>::trim_ascii) {
                     Some(b"" | b"{}" | b"null") => Body::empty(),
                     Some(_) | None => {
@@ -133,7 +133,7 @@ impl DeclaredRoutes {
                     }
                 }
             }
-            DeclaredBody::Form(fields) => {
+            AcceptedRequestBody::Form(fields) => {
                 let form = read_body(body, FORM_BYTES_MAX).await;
                 let form = form.ok_or_else(|| Problem::bad_request("form", "exceeds 1 MiB or is incomplete"))?;
                 check_url_encoded_pairs("field", &form, fields, &[])?;
@@ -212,9 +212,9 @@ mod tests {
     #[tokio::test]
     async fn a_route_accepts_only_its_declared_inputs() {
         let routes = DeclaredRoutes::default()
-            .with_route("GET", "/a/{id}", &["limit", "party"], DeclaredBody::None)
-            .with_route("GET", "/a/watch", &["from"], DeclaredBody::None)
-            .with_route("POST", "/a/{id}", &[], DeclaredBody::Form(&["name", "signature-*"]));
+            .with_route("GET", "/a/{id}", &["limit", "party"], AcceptedRequestBody::None)
+            .with_route("GET", "/a/watch", &["from"], AcceptedRequestBody::None)
+            .with_route("POST", "/a/{id}", &[], AcceptedRequestBody::Form(&["name", "signature-*"]));
         for (method, uri, body, refusal) in [
             ("GET", "/a/1?limit=1&&party=M%C3%BCller&", "", ""),
             ("HEAD", "/a/1?%6Cimit=1", " {}\n", ""),

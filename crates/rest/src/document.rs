@@ -15,7 +15,7 @@ use utoipa_swagger_ui::Config;
 
 use crate::catalogue;
 use crate::declared::{DeclaredRoutes, refuse_undeclared_inputs};
-use crate::problem::{HttpFailure, PROBLEM_JSON, ProblemDetails};
+use crate::problem::{HttpFailure, PROBLEM_JSON_MEDIA_TYPE, ProblemDetails};
 use crate::request::PathParameter;
 
 /// The Content Security Policy for Swagger UI, which needs inline styles and `data:` images.
@@ -50,7 +50,8 @@ pub fn documentation_routes<S: Clone + Send + Sync + 'static>(document: fn() -> 
 fn render_document(mut document: utoipa::openapi::OpenApi) -> Bytes {
     document.merge(ErrorCatalogueApi::openapi());
     let problem = Content::new(Some(Ref::from_schema_name("Problem")));
-    let failure = ResponseBuilder::new().description("A numbered error").content(PROBLEM_JSON, problem).build();
+    let failure =
+        ResponseBuilder::new().description("A numbered error").content(PROBLEM_JSON_MEDIA_TYPE, problem).build();
     for path in document.paths.paths.values_mut() {
         for operation in [&mut path.get, &mut path.post, &mut path.delete].into_iter().flatten() {
             operation.responses.responses.insert("default".to_owned(), failure.clone().into());

@@ -16,10 +16,10 @@ use proto::{Problem, ProblemKind};
 use seams::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::problem::TransientResponse;
+use crate::problem::TransientResponseMarker;
 
 /// The name of the `Idempotency-Key` request header.
-pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+pub const IDEMPOTENCY_KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 /// The response header which indicates that the request repeats an already completed request.
 const REPLAYED_HEADER: HeaderName = HeaderName::from_static("idempotent-replayed");
 /// The minimum time for which a key is cached, unless the memory limit is reached first.
@@ -34,7 +34,7 @@ const RESPONSE_BYTES_MAX: u16 = 16 * 1024;
 
 /// A server's cache of recently used idempotency keys.
 #[derive(Debug)]
-pub struct IdempotencyKeys(Mutex<RotatingKeyCache>);
+pub struct IdempotencyCache(Mutex<RotatingKeyCache>);
 
 #[derive(Debug)]
 struct RotatingKeyCache {
@@ -47,7 +47,7 @@ struct RotatingKeyCache {
 #[derive(Debug, Clone)]
 struct CachedRequest {
     payload_hash: blake3::Hash,
-    has_responded: bool,
+    was_response_sent: bool,
     response: Option<(StatusCode, HeaderMap, Bytes)>,
 }
 
@@ -55,10 +55,10 @@ struct CachedRequest {
 #[derive(Debug)]
 pub struct IdempotentRequest {
     key: blake3::Hash,
-    first_request: CachedRequest,
+    original_request: CachedRequest,
 }
 
-impl Default for IdempotencyKeys {
+impl Default for IdempotencyCache {
     fn default() -> Self {
         let (current, previous) = Default::default();
         Self(Mutex::new(RotatingKeyCache {
@@ -70,23 +70,24 @@ impl Default for IdempotencyKeys {
     }
 }
 
-impl IdempotencyKeys {
+impl IdempotencyCache {
     /// Binds the request's idempotency key, if any, to its payload. Keys are scoped to the client.
     ///
     /// # Errors
     /// If the client has sent the key with another payload.
-    pub fn bind(
+    pub fn bind_key_to_payload(
         &self,
         client: &str,
         headers: &HeaderMap,
         payload: &[&[u8]],
     ) -> Result<Option<IdempotentRequest>, Problem> {
-        let Some(key) = headers.get(IDEMPOTENCY_KEY).map(|key| key.as_bytes()).filter(|key| !key.is_empty()) else {
+        let Some(key) = headers.get(IDEMPOTENCY_KEY_HEADER).map(|key| key.as_bytes()).filter(|key| !key.is_empty())
+        else {
             return Ok(None);
         };
         // Strip optional quotes from the key. The IETF draft requires them, but most clients omit them.
         let key = key.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(key);
-        let (key, payload) = (fingerprint(&[client.as_bytes(), key]), fingerprint(payload));
+        let (key, payload) = (hash_byte_slices(&[client.as_bytes(), key]), hash_byte_slices(payload));
         let mut keys = self.0.lock();
         let cached_request = keys.current_keys.get(&key).or_else(|| keys.previous_keys.get(&key)).cloned();
         if cached_request.as_ref().is_some_and(|first_request| first_request.payload_hash != payload) {
@@ -94,38 +95,41 @@ impl IdempotencyKeys {
             return Err(Problem::new(ProblemKind::IdempotencyKeyReused, message));
         }
         let first_request = cached_request.unwrap_or_else(|| {
-            keys.insert(key, CachedRequest { payload_hash: payload, has_responded: false, response: None })
+            keys.insert(key, CachedRequest { payload_hash: payload, was_response_sent: false, response: None })
         });
-        Ok(Some(IdempotentRequest { key, first_request }))
+        Ok(Some(IdempotentRequest { key, original_request: first_request }))
     }
 
-    /// Caches the response for repeats of the request, unless the response is large, streamed or [`TransientResponse`].
+    /// Caches the response for repeats of the request, unless the response is large, streamed or
+    /// [`TransientResponseMarker`].
     pub async fn cache_response(&self, request: IdempotentRequest, response: Response) -> Response {
         let is_small = response.body().size_hint().exact().is_some_and(|bytes| bytes <= RESPONSE_BYTES_MAX.into());
-        if !is_small || response.extensions().get::<TransientResponse>().is_some() {
+        if !is_small || response.extensions().get::<TransientResponseMarker>().is_some() {
             return response;
         }
         let (parts, body) = response.into_parts();
         let body = to_bytes(body, RESPONSE_BYTES_MAX.into()).await.unwrap_or_default();
         let response = Some((parts.status, parts.headers.clone(), body.clone()));
-        self.0.lock().insert(request.key, CachedRequest { response, has_responded: true, ..request.first_request });
+        self.0
+            .lock()
+            .insert(request.key, CachedRequest { response, was_response_sent: true, ..request.original_request });
         Response::from_parts(parts, Body::from(body))
     }
 
     /// Adds the `Idempotent-Replayed` header if an earlier request with this idempotency key has completed. Transient
     /// responses are left unchanged. Used by servers that recompute the result instead of caching responses.
     pub fn mark_if_replayed(&self, request: &IdempotentRequest, response: &mut Response) {
-        if response.extensions().get::<TransientResponse>().is_some() {
+        if response.extensions().get::<TransientResponseMarker>().is_some() {
             return;
         }
-        if request.first_request.has_responded {
+        if request.original_request.was_response_sent {
             response.headers_mut().insert(REPLAYED_HEADER, HeaderValue::from_static("true"));
         }
         let keys = &mut *self.0.lock();
         if let Some(first_request) =
             keys.current_keys.get_mut(&request.key).or_else(|| keys.previous_keys.get_mut(&request.key))
         {
-            first_request.has_responded = true;
+            first_request.was_response_sent = true;
         }
     }
 }
@@ -133,7 +137,7 @@ impl IdempotencyKeys {
 impl IdempotentRequest {
     /// Returns the cached response to the first request with this key, if any, marked as replayed.
     pub fn cached_response(&self) -> Option<Response> {
-        self.first_request
+        self.original_request
             .response
             .clone()
             .map(|response| ([(REPLAYED_HEADER, "true")], response.into_response()).into_response())
@@ -153,7 +157,7 @@ impl RotatingKeyCache {
     }
 }
 
-fn fingerprint(parts: &[&[u8]]) -> blake3::Hash {
+fn hash_byte_slices(parts: &[&[u8]]) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new();
     for part in parts {
         hasher.update(&part.len().to_le_bytes()).update(part);
@@ -168,14 +172,16 @@ mod tests {
     use super::*;
     use crate::HttpFailure;
 
-    fn bind(keys: &IdempotencyKeys, client: &str, key: &str, payload: &str) -> Result<IdempotentRequest, u16> {
-        let headers = HeaderMap::from_iter([(IDEMPOTENCY_KEY, key.parse().unwrap())]);
-        keys.bind(client, &headers, &[payload.as_bytes()]).map(Option::unwrap).map_err(|problem| problem.kind.code())
+    fn bind(keys: &IdempotencyCache, client: &str, key: &str, payload: &str) -> Result<IdempotentRequest, u16> {
+        let headers = HeaderMap::from_iter([(IDEMPOTENCY_KEY_HEADER, key.parse().unwrap())]);
+        keys.bind_key_to_payload(client, &headers, &[payload.as_bytes()])
+            .map(Option::unwrap)
+            .map_err(|problem| problem.kind.code())
     }
 
     #[tokio::test]
     async fn a_key_is_bound_to_one_payload_per_client_and_only_final_responses_are_replayed() {
-        let keys = IdempotencyKeys::default();
+        let keys = IdempotencyCache::default();
         let busy = HttpFailure::from(Problem::overloaded(Duration::from_secs(1)));
         keys.cache_response(bind(&keys, "a", "k", "one").unwrap(), busy.into_response()).await;
         let retry = bind(&keys, "a", "\"k\"", "one").unwrap();
@@ -188,7 +194,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_newest_keys_are_retained_and_memory_is_bounded() {
-        let keys = IdempotencyKeys::default();
+        let keys = IdempotencyCache::default();
         for number in 0..250_000 {
             bind(&keys, "a", &number.to_string(), "one").unwrap();
         }

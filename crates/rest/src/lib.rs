@@ -14,13 +14,13 @@ mod catalogue;
 mod document;
 
 pub use catalogue::{CatalogueView, family_name};
-pub use declared::{DeclaredBody, DeclaredRoutes, refuse_undeclared_inputs};
+pub use declared::{AcceptedRequestBody, DeclaredRoutes, refuse_undeclared_inputs};
 pub use document::documentation_routes;
-pub use idempotency::{IDEMPOTENCY_KEY, IdempotencyKeys, IdempotentRequest};
+pub use idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyCache, IdempotentRequest};
 pub use json::{null_as_default, parse_json_body, split_json_array};
 pub use names::normalize_name;
 pub use problem::{
-    HttpFailure, ProblemDetails, TransientResponse, ViolationView, effect_name, handle_unknown_path,
+    HttpFailure, ProblemDetails, TransientResponseMarker, ViolationView, effect_name, handle_unknown_path,
     handle_unsupported_method, retry_name,
 };
 pub use request::{ClientAddress, PathParameter, QueryParameters, parse_field};

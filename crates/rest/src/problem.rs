@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use ledger::Rejection;
-use proto::problem::{Effect, REPORT_BYTES_MAX, Retry, find_catalogue_entry, shorten_message};
+use proto::problem::{ERROR_LIST_BYTES_MAX, Effect, Retry, find_catalogue_entry, shorten_message};
 use proto::{Problem, ProblemKind};
 use seams::saturating;
 use serde::Serialize;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 /// The media type of RFC 9457.
-pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
+pub(crate) const PROBLEM_JSON_MEDIA_TYPE: &str = "application/problem+json";
 
 /// An error response in the format of RFC 9457.
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -80,7 +80,7 @@ pub struct ResourceView {
 /// Marks a response as transient: a retry may have a different result, so the response is not cached for an
 /// `Idempotency-Key`.
 #[derive(Debug, Clone, Copy)]
-pub struct TransientResponse;
+pub struct TransientResponseMarker;
 
 impl ProblemDetails {
     /// Returns whether the error concerns a resource of this kind.
@@ -99,7 +99,7 @@ impl ProblemDetails {
             kind: format!("/v1/errors/{code}"),
             title: entry.meaning,
             status: entry.http_status,
-            detail: shorten_message(detail.into(), REPORT_BYTES_MAX),
+            detail: shorten_message(detail.into(), ERROR_LIST_BYTES_MAX),
             code,
             name: entry.name,
             advice: entry.advice,
@@ -178,7 +178,8 @@ impl From<Rejection> for HttpFailure {
 impl IntoResponse for HttpFailure {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.0.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let mut response = (status, [(header::CONTENT_TYPE, PROBLEM_JSON)], axum::Json(&self.0)).into_response();
+        let mut response =
+            (status, [(header::CONTENT_TYPE, PROBLEM_JSON_MEDIA_TYPE)], axum::Json(&self.0)).into_response();
         // `Retry-After` takes whole seconds. Round up, because an earlier retry would fail.
         if let Some(pause) = self.0.retry_after_ms {
             response.headers_mut().insert(header::RETRY_AFTER, pause.div_ceil(1_000).max(1).into());
@@ -187,7 +188,7 @@ impl IntoResponse for HttpFailure {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, header::HeaderValue::from_static("Bearer"));
         }
         if self.0.is_transient() {
-            response.extensions_mut().insert(TransientResponse);
+            response.extensions_mut().insert(TransientResponseMarker);
         }
         // Attach the error, so that middleware can render it in another format.
         response.extensions_mut().insert(self);

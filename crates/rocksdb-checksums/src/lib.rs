@@ -51,7 +51,7 @@ pub fn table_files(database: &DB) -> Result<Vec<TableFile>, String> {
         let list = ffi::rocksdb_get_livefiles_storage_info(database.as_raw_ptr(), options, &raw mut error);
         ffi::rocksdb_livefiles_storage_info_options_destroy(options);
         take_error(error)?;
-        let files = (0..ffi::rocksdb_livefiles_storage_info_count(list)).map(|index| file_at(list, index));
+        let files = (0..ffi::rocksdb_livefiles_storage_info_count(list)).map(|index| table_file_at_index(list, index));
         let files = files.filter(|file| file.name.ends_with(".sst")).collect();
         ffi::rocksdb_livefiles_storage_info_destroy(list);
         Ok(files)
@@ -73,7 +73,7 @@ pub fn verify_blocks(database: &DB) -> Result<(), String> {
 
 /// # Safety
 /// `list` must be valid, and `index` below its count.
-unsafe fn file_at(list: *const ffi::rocksdb_livefiles_storage_info_t, index: usize) -> TableFile {
+unsafe fn table_file_at_index(list: *const ffi::rocksdb_livefiles_storage_info_t, index: usize) -> TableFile {
     // SAFETY: the strings belong to `list`. The checksum is four raw bytes that may include zeros, so it is not read as a C string.
     // Even if a MANIFEST held a shorter value, the read would stay inside the inline buffer of its `std::string`.
     unsafe {

@@ -13,7 +13,7 @@ pub trait Entropy: Send + Sync + Debug + 'static {
 
 /// The minimum length of a cryptographic key, in bytes. Requests for fewer random bytes, such as for jitter, use a
 /// faster thread-local generator.
-const KEY_BYTES_MIN: usize = 16;
+const CRYPTOGRAPHIC_KEY_BYTES_MIN: usize = 16;
 
 /// The operating system's random number generator, which is suitable for keys. Requests for fewer than 16 bytes, which
 /// every transaction makes, avoid a system call by using a thread-local generator seeded by the operating system.
@@ -22,7 +22,7 @@ pub struct OsEntropy;
 
 impl Entropy for OsEntropy {
     fn fill(&self, buffer: &mut [u8]) {
-        if buffer.len() < KEY_BYTES_MIN {
+        if buffer.len() < CRYPTOGRAPHIC_KEY_BYTES_MIN {
             return rand::rng().fill_bytes(buffer);
         }
         OsRng.try_fill_bytes(buffer).expect("an operating system without randomness cannot run a ledger");

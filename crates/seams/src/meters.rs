@@ -9,7 +9,7 @@ use crate::saturating;
 
 /// The upper bounds of the histogram buckets, ranging from an in-memory lookup to the longest client wait. Most powers
 /// of ten have three buckets, so a quantile is usually accurate to a factor of 2.5.
-pub const BOUNDS: [Duration; BOUND_COUNT] = [
+pub const BOUNDS: [Duration; BUCKET_BOUND_COUNT] = [
     Duration::from_micros(25),
     Duration::from_micros(100),
     Duration::from_micros(250),
@@ -29,9 +29,9 @@ pub const BOUNDS: [Duration; BOUND_COUNT] = [
     Duration::from_secs(60),
 ];
 
-const BOUND_COUNT: usize = 17;
+const BUCKET_BOUND_COUNT: usize = 17;
 /// The number of histogram buckets: one per bound, plus one for durations above the last bound.
-const BUCKET_COUNT: usize = BOUND_COUNT + 1;
+const BUCKET_COUNT: usize = BUCKET_BOUND_COUNT + 1;
 
 fn bucket_index(duration: Duration) -> usize {
     BOUNDS.partition_point(|bound| *bound < duration)
@@ -40,14 +40,14 @@ fn bucket_index(duration: Duration) -> usize {
 /// A snapshot of a histogram of durations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Distribution {
-    buckets: [u64; BUCKET_COUNT],
+    bucket_counts: [u64; BUCKET_COUNT],
     sum_nanos: u64,
 }
 
 impl Distribution {
     /// Records one duration in the histogram.
     pub fn record(&mut self, duration: Duration) {
-        if let Some(bucket) = self.buckets.get_mut(bucket_index(duration)) {
+        if let Some(bucket) = self.bucket_counts.get_mut(bucket_index(duration)) {
             *bucket = bucket.wrapping_add(1);
         }
         self.sum_nanos = self.sum_nanos.wrapping_add(saturating::nanos(duration));
@@ -57,13 +57,13 @@ impl Distribution {
     /// overflow bucket.
     #[must_use]
     pub const fn buckets(&self) -> &[u64] {
-        &self.buckets
+        &self.bucket_counts
     }
 
     /// The number of durations in all buckets.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.buckets.iter().fold(0, |sum, bucket| sum.wrapping_add(*bucket))
+        self.bucket_counts.iter().fold(0, |sum, bucket| sum.wrapping_add(*bucket))
     }
 
     /// The sum of all durations.
@@ -76,14 +76,14 @@ impl Distribution {
 /// A thread-safe histogram of durations, whose snapshot is a [`Distribution`].
 #[derive(Debug, Default)]
 pub struct Durations {
-    buckets: [AtomicU64; BUCKET_COUNT],
+    bucket_counts: [AtomicU64; BUCKET_COUNT],
     sum_nanos: AtomicU64,
 }
 
 impl Durations {
     /// Records one duration in the histogram.
     pub fn record(&self, duration: Duration) {
-        if let Some(bucket) = self.buckets.get(bucket_index(duration)) {
+        if let Some(bucket) = self.bucket_counts.get(bucket_index(duration)) {
             bucket.fetch_add(1, Ordering::Relaxed);
         }
         self.sum_nanos.fetch_add(saturating::nanos(duration), Ordering::Relaxed);
@@ -94,8 +94,8 @@ impl Durations {
     #[must_use]
     pub fn distribution(&self) -> Distribution {
         Distribution {
-            buckets: std::array::from_fn(|index| {
-                self.buckets.get(index).map_or(0, |bucket| bucket.load(Ordering::Relaxed))
+            bucket_counts: std::array::from_fn(|index| {
+                self.bucket_counts.get(index).map_or(0, |bucket| bucket.load(Ordering::Relaxed))
             }),
             sum_nanos: self.sum_nanos.load(Ordering::Relaxed),
         }
@@ -129,16 +129,20 @@ mod tests {
         let times = Durations::default();
         let mut single_threaded = Distribution::default();
         let nano = Duration::from_nanos(1);
-        for time in
-            [Duration::ZERO, BOUNDS[0], BOUNDS[0] + nano, BOUNDS[BOUND_COUNT - 1], BOUNDS[BOUND_COUNT - 1] + nano]
-        {
+        for time in [
+            Duration::ZERO,
+            BOUNDS[0],
+            BOUNDS[0] + nano,
+            BOUNDS[BUCKET_BOUND_COUNT - 1],
+            BOUNDS[BUCKET_BOUND_COUNT - 1] + nano,
+        ] {
             times.record(time);
             single_threaded.record(time);
         }
         let snapshot = times.distribution();
         assert_eq!(snapshot, single_threaded);
         assert_eq!((snapshot.buckets()[0], snapshot.buckets()[1]), (2, 1));
-        assert_eq!((snapshot.buckets()[BOUND_COUNT - 1], snapshot.buckets()[BOUND_COUNT]), (1, 1));
+        assert_eq!((snapshot.buckets()[BUCKET_BOUND_COUNT - 1], snapshot.buckets()[BUCKET_BOUND_COUNT]), (1, 1));
         assert_eq!((snapshot.count(), snapshot.sum()), (5, Duration::from_secs(120) + Duration::from_nanos(50_002)));
     }
 }

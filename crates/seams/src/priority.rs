@@ -17,7 +17,7 @@ use crate::stages;
 
 /// The nice value with which the process started. It is read before any thread's priority is lowered.
 static INITIAL_NICE: LazyLock<i32> = LazyLock::new(|| getpriority_process(None).unwrap_or_default());
-static IS_ENABLED: AtomicBool = AtomicBool::new(false);
+static IS_CPU_PRIORITY_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// A CPU priority for background work, lower than that of the threads that commit transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum Priority {
 /// Enables lower CPU priorities for this process, so that [`Priority::run`] starts a low-priority thread for its work.
 /// Without this call, as in simulations, the work runs on the caller's thread.
 pub fn enable() {
-    IS_ENABLED.store(true, Ordering::Relaxed);
+    IS_CPU_PRIORITY_ENABLED.store(true, Ordering::Relaxed);
 }
 
 impl Priority {
@@ -60,7 +60,7 @@ impl Priority {
     }
 
     fn run_type_erased(self, work: &mut (dyn FnMut() + Send)) {
-        if !IS_ENABLED.load(Ordering::Relaxed) {
+        if !IS_CPU_PRIORITY_ENABLED.load(Ordering::Relaxed) {
             return work();
         }
         let stage = stages::current_stage();

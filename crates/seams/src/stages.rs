@@ -35,7 +35,7 @@ macro_rules! stages {
 
             fn totals(self) -> &'static StageTotals {
                 match self { $(Self::$stage => {
-                    static TOTALS: StageTotals = StageTotals { cpu_ns: AtomicU64::new(0), wait_ns: AtomicU64::new(0) };
+                    static TOTALS: StageTotals = StageTotals { cpu_ns: AtomicU64::new(0), wait_time_ns: AtomicU64::new(0) };
                     &TOTALS
                 })+ }
             }
@@ -72,16 +72,16 @@ stages! {
 
 struct StageTotals {
     cpu_ns: AtomicU64,
-    wait_ns: AtomicU64,
+    wait_time_ns: AtomicU64,
 }
 
 /// The sampling period for timing futures: a random one in 32 polls is timed, and its time is multiplied by 32. Timing
 /// every poll would slow a single client by 4 %, because reading a thread's CPU time is a system call.
-const POLL_SAMPLING_WEIGHT: u32 = 32;
+const POLLS_PER_TIMING_SAMPLE: u32 = 32;
 /// The sampling period for [`Stage::sample`]: one in 16 calls is timed while calls are less than
-/// [`FREQUENT_CALL_INTERVAL`] apart. Less frequent calls are always timed.
-const FREQUENT_CALL_SAMPLING_WEIGHT: u32 = 16;
-const FREQUENT_CALL_INTERVAL: Duration = Duration::from_millis(5);
+/// [`FREQUENT_CALL_INTERVAL_MAX`] apart. Less frequent calls are always timed.
+const FREQUENT_CALLS_PER_TIMING_SAMPLE: u32 = 16;
+const FREQUENT_CALL_INTERVAL_MAX: Duration = Duration::from_millis(5);
 
 /// A timer that measures how long a thread has spent in its current pipeline stage.
 #[derive(Clone, Copy)]
@@ -91,11 +91,11 @@ struct StageTimer {
     sampling_weight: u32,
     /// The wall-clock time and the thread's CPU time when the thread entered the stage, or `None` if this run is not
     /// being timed.
-    start_times: Option<(Instant, Duration)>,
+    start_wall_and_cpu_time: Option<(Instant, Duration)>,
 }
 
-static IS_ENABLED: AtomicBool = AtomicBool::new(false);
-static RUNNING_ACTIVITIES: Mutex<BTreeMap<u64, Activity>> = Mutex::new(BTreeMap::new());
+static IS_STAGE_TIMING_ENABLED: AtomicBool = AtomicBool::new(false);
+static RUNNING_ACTIVITIES_BY_ID: Mutex<BTreeMap<u64, Activity>> = Mutex::new(BTreeMap::new());
 thread_local! {
     static CURRENT: Cell<Option<StageTimer>> = const { Cell::new(None) };
     static LAST_STEP: Cell<Option<Instant>> = const { Cell::new(None) };
@@ -103,7 +103,7 @@ thread_local! {
 
 /// Enables the measurement of CPU time and wait time per pipeline stage for this process.
 pub fn enable() {
-    IS_ENABLED.store(true, Ordering::Relaxed);
+    IS_STAGE_TIMING_ENABLED.store(true, Ordering::Relaxed);
 }
 
 impl Stage {
@@ -119,8 +119,8 @@ impl Stage {
     pub fn sample<T>(self, step: impl FnOnce() -> T) -> T {
         let weight = || {
             let is_frequent =
-                LAST_STEP.replace(Some(Instant::now())).is_some_and(|last| last.elapsed() < FREQUENT_CALL_INTERVAL);
-            if is_frequent { draw_sampling_weight(FREQUENT_CALL_SAMPLING_WEIGHT) } else { 1 }
+                LAST_STEP.replace(Some(Instant::now())).is_some_and(|last| last.elapsed() < FREQUENT_CALL_INTERVAL_MAX);
+            if is_frequent { draw_sampling_weight(FREQUENT_CALLS_PER_TIMING_SAMPLE) } else { 1 }
         };
         run_with_sampling_weight(Some(self), weight, step)
     }
@@ -128,19 +128,19 @@ impl Stage {
     /// Awaits `future`, and attributes the time spent polling it to this stage.
     pub async fn poll<F: Future>(self, future: F) -> F::Output {
         let mut future = pin!(future);
-        let weight = || draw_sampling_weight(POLL_SAMPLING_WEIGHT);
+        let weight = || draw_sampling_weight(POLLS_PER_TIMING_SAMPLE);
         poll_fn(|context| run_with_sampling_weight(Some(self), weight, || future.as_mut().poll(context))).await
     }
 
     /// Adds `waited` to this stage's wait time, for a task that has waited in a queue or for another process.
     pub fn add_wait(self, waited: Duration) {
-        add_duration(&self.totals().wait_ns, waited);
+        add_duration(&self.totals().wait_time_ns, waited);
     }
 
     /// Registers a potentially blocking operation, so that [`activities`] lists it until the returned guard is dropped.
     #[must_use]
     pub fn activity(self, description: &'static str) -> ActivityGuard {
-        ActivityGuard(IS_ENABLED.load(Ordering::Relaxed).then(|| {
+        ActivityGuard(IS_STAGE_TIMING_ENABLED.load(Ordering::Relaxed).then(|| {
             let mut registry = lock_activities();
             let number = registry.last_key_value().map_or(0, |(last, _)| last + 1);
             registry.insert(number, Activity { stage: self, description, began: Instant::now() });
@@ -157,7 +157,7 @@ impl Stage {
     /// Returns the total wait time of this stage. Concurrent waits are summed.
     #[must_use]
     pub fn wait_time(self) -> Duration {
-        Duration::from_nanos(self.totals().wait_ns.load(Ordering::Relaxed))
+        Duration::from_nanos(self.totals().wait_time_ns.load(Ordering::Relaxed))
     }
 }
 
@@ -208,7 +208,7 @@ fn draw_sampling_weight(weight: u32) -> u32 {
 /// sampling skipped. A nested stage inherits the weight of the outermost stage.
 fn run_with_sampling_weight<T>(stage: Option<Stage>, weight: fn() -> u32, work: impl FnOnce() -> T) -> T {
     let outer = current_stage();
-    let is_measured = stage != outer && IS_ENABLED.load(Ordering::Relaxed);
+    let is_measured = stage != outer && IS_STAGE_TIMING_ENABLED.load(Ordering::Relaxed);
     let weight = is_measured.then(|| CURRENT.get().map_or_else(weight, |timer| timer.sampling_weight));
     weight.inspect(|weight| switch_stage(stage, *weight));
     let result = work();
@@ -218,9 +218,11 @@ fn run_with_sampling_weight<T>(stage: Option<Stage>, weight: fn() -> u32, work: 
 
 fn switch_stage(next: Option<Stage>, weight: u32) {
     let started = (weight > 0).then(|| (Instant::now(), thread_cpu_time()));
-    if let Some(previous) =
-        CURRENT.replace(next.map(|stage| StageTimer { stage, sampling_weight: weight, start_times: started }))
-        && let Some(((entered, cpu_before), (now, cpu))) = previous.start_times.zip(started)
+    if let Some(previous) = CURRENT.replace(next.map(|stage| StageTimer {
+        stage,
+        sampling_weight: weight,
+        start_wall_and_cpu_time: started,
+    })) && let Some(((entered, cpu_before), (now, cpu))) = previous.start_wall_and_cpu_time.zip(started)
     {
         let cpu_used = cpu.saturating_sub(cpu_before);
         add_duration(&previous.stage.totals().cpu_ns, cpu_used * previous.sampling_weight);
@@ -237,7 +239,7 @@ fn add_duration(total_ns: &AtomicU64, time: Duration) {
 }
 
 fn lock_activities() -> MutexGuard<'static, BTreeMap<u64, Activity>> {
-    RUNNING_ACTIVITIES.lock()
+    RUNNING_ACTIVITIES_BY_ID.lock()
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ struct TaskGroupInner {
     /// The number of polls remaining before the group pauses. Every poll reads this value, but updates it only while a
     /// limit is set.
     polls_until_pause: AtomicU64,
-    members: Mutex<GroupTasks>,
+    task_registry: Mutex<TaskRegistry>,
 }
 
 /// The value of `polls_until_pause` which means that the task group is not scheduled to pause.
@@ -40,12 +40,12 @@ const UNLIMITED_POLLS: u64 = u64::MAX;
 
 impl Default for TaskGroupInner {
     fn default() -> Self {
-        Self { polls_until_pause: AtomicU64::new(UNLIMITED_POLLS), members: Mutex::default() }
+        Self { polls_until_pause: AtomicU64::new(UNLIMITED_POLLS), task_registry: Mutex::default() }
     }
 }
 
 #[derive(Debug, Default)]
-struct GroupTasks {
+struct TaskRegistry {
     is_aborted: bool,
     spawned_count: u64,
     /// The running tasks, in spawn order. A task removes itself when it finishes. The handle is `None` while the task
@@ -63,7 +63,7 @@ struct TaskGuard {
 
 impl Drop for TaskGuard {
     fn drop(&mut self) {
-        let mut members = self.group.lock_members();
+        let mut members = self.group.lock_task_registry();
         members.running_tasks.remove(&self.task_id);
         members.paused_task_wakers.remove(&self.task_id);
     }
@@ -77,7 +77,7 @@ impl TaskGuard {
         match polls_left.load(Ordering::Relaxed) {
             UNLIMITED_POLLS => false,
             0 => {
-                self.group.lock_members().paused_task_wakers.insert(self.task_id, waker.clone());
+                self.group.lock_task_registry().paused_task_wakers.insert(self.task_id, waker.clone());
                 true
             }
             left => {
@@ -130,7 +130,7 @@ impl TaskGroup {
             })
             .await
         }));
-        let mut members = self.lock_members();
+        let mut members = self.lock_task_registry();
         if members.is_aborted {
             task.abort();
         } else if let Some(slot) = members.running_tasks.get_mut(&task_id) {
@@ -141,7 +141,7 @@ impl TaskGroup {
     }
 
     fn reserve_task_id(&self) -> u64 {
-        let mut members = self.lock_members();
+        let mut members = self.lock_task_registry();
         members.spawned_count += 1;
         let task_id = members.spawned_count;
         members.running_tasks.insert(task_id, None);
@@ -152,7 +152,7 @@ impl TaskGroup {
     /// A task stops at its next await.
     pub fn abort_all(&self) {
         let running_tasks = {
-            let mut members = self.lock_members();
+            let mut members = self.lock_task_registry();
             members.is_aborted = true;
             std::mem::take(&mut members.running_tasks)
         };
@@ -184,18 +184,18 @@ impl TaskGroup {
     /// spawn order.
     pub fn go_on(&self) {
         self.inner.polls_until_pause.store(UNLIMITED_POLLS, Ordering::Relaxed);
-        let paused_wakers = std::mem::take(&mut self.lock_members().paused_task_wakers);
+        let paused_wakers = std::mem::take(&mut self.lock_task_registry().paused_task_wakers);
         paused_wakers.into_values().for_each(Waker::wake);
     }
 
     /// Returns the number of unfinished tasks in the group.
     #[must_use]
     pub fn running(&self) -> usize {
-        self.lock_members().running_tasks.len()
+        self.lock_task_registry().running_tasks.len()
     }
 
-    fn lock_members(&self) -> MutexGuard<'_, GroupTasks> {
-        self.inner.members.lock()
+    fn lock_task_registry(&self) -> MutexGuard<'_, TaskRegistry> {
+        self.inner.task_registry.lock()
     }
 }
 

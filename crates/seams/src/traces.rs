@@ -19,17 +19,17 @@ pub use opentelemetry::trace::SpanKind;
 /// The instrumentation scope that all spans carry.
 const INSTRUMENTATION_SCOPE: &str = "seriatim";
 
-static IS_ENABLED: AtomicBool = AtomicBool::new(false);
+static IS_TRACING_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// Enables tracing for this process. Call this after setting the global tracer provider and propagator.
 pub fn turn_on() {
-    IS_ENABLED.store(true, Ordering::Relaxed);
+    IS_TRACING_ENABLED.store(true, Ordering::Relaxed);
 }
 
 /// Returns whether tracing is enabled.
 #[must_use]
 pub fn are_on() -> bool {
-    IS_ENABLED.load(Ordering::Relaxed)
+    IS_TRACING_ENABLED.load(Ordering::Relaxed)
 }
 
 /// The trace context of a parent span, under which child spans can be started. It is empty if tracing is disabled or
@@ -133,7 +133,7 @@ impl Span {
         if !are_on() {
             return Self::default();
         }
-        Self::begin(name, kind, parent, system_time(started_at))
+        Self::begin(name, kind, parent, instant_to_system_time(started_at))
     }
 
     /// Starts a child span now. The span is empty if the parent is not sampled.
@@ -148,14 +148,14 @@ impl Span {
     /// Records a child span that has already finished.
     pub fn past(&self, name: &'static str, started_at: Instant, ended_at: Instant) {
         if self.is_sampled() {
-            Self::begin(name, SpanKind::Internal, &self.parent(), system_time(started_at)).end_at(ended_at);
+            Self::begin(name, SpanKind::Internal, &self.parent(), instant_to_system_time(started_at)).end_at(ended_at);
         }
     }
 
     /// Records a child span that finishes now. Reads the clock only if this span is sampled.
     pub fn past_until_now(&self, name: &'static str, started_at: Instant) {
         if self.is_sampled() {
-            drop(Self::begin(name, SpanKind::Internal, &self.parent(), system_time(started_at)));
+            drop(Self::begin(name, SpanKind::Internal, &self.parent(), instant_to_system_time(started_at)));
         }
     }
 
@@ -228,7 +228,7 @@ impl Span {
     /// Ends the span at a time in the past.
     pub fn end_at(self, ended_at: Instant) {
         if let Some(context) = &self.0 {
-            context.span().end_with_timestamp(system_time(ended_at));
+            context.span().end_with_timestamp(instant_to_system_time(ended_at));
         }
     }
 }
@@ -246,7 +246,7 @@ fn is_sampled(context: Option<&Context>) -> bool {
 }
 
 /// Converts a past `Instant` to wall-clock time.
-fn system_time(instant: Instant) -> SystemTime {
+fn instant_to_system_time(instant: Instant) -> SystemTime {
     let ago: Duration = instant.elapsed();
     let now = SystemTime::now();
     now.checked_sub(ago).unwrap_or(now)

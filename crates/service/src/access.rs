@@ -7,12 +7,12 @@ use tonic::Extensions;
 
 use crate::connections::Caller;
 
-/// Returns the authenticated identity of the peer that sent a request, or `Peer::Plain` for a plaintext connection. An
-/// in-process caller may put its own `Peer` in the extensions.
+/// Returns the authenticated identity of the peer that sent a request, or `Peer::WithoutTls` for a plaintext
+/// connection. An in-process caller may put its own `Peer` in the extensions.
 #[must_use]
 pub fn request_peer(extensions: &Extensions) -> Peer {
-    let connection_peer = extensions.get::<Caller>().map(|caller| caller.peer.peer());
-    connection_peer.or_else(|| extensions.get().copied()).unwrap_or(Peer::Plain)
+    let connection_peer = extensions.get::<Caller>().map(|caller| caller.tls_identity.peer());
+    connection_peer.or_else(|| extensions.get().copied()).unwrap_or(Peer::WithoutTls)
 }
 
 /// Checks that `peer` may administer the cluster. Operators may, and so may nodes, because they forward admin calls to
@@ -22,7 +22,7 @@ pub fn request_peer(extensions: &Extensions) -> Peer {
 /// Fails if a TLS peer is neither an operator nor a node.
 pub fn require_admin(peer: Peer) -> Result<(), Problem> {
     match peer {
-        Peer::Plain | Peer::WithRole(Role::Operator | Role::Node(_)) => Ok(()),
+        Peer::WithoutTls | Peer::WithRole(Role::Operator | Role::Node(_)) => Ok(()),
         Peer::WithoutCertificate
         | Peer::WithoutRole
         | Peer::WithRole(Role::Validator | Role::Prover | Role::Client | Role::Desk | Role::Auditor) => {
@@ -37,7 +37,7 @@ pub fn require_admin(peer: Peer) -> Result<(), Problem> {
 pub const fn has_full_read_access(peer: Peer) -> bool {
     match peer {
         Peer::WithRole(Role::Node(_) | Role::Operator | Role::Prover | Role::Auditor) => true,
-        Peer::Plain
+        Peer::WithoutTls
         | Peer::WithoutCertificate
         | Peer::WithoutRole
         | Peer::WithRole(Role::Validator | Role::Client | Role::Desk) => false,
@@ -64,7 +64,7 @@ pub fn require_full_read_access(peer: Peer, resource: &str) -> Result<(), Proble
 #[must_use]
 pub fn access_denied(peer: Peer, action: &str, permitted_roles: &str) -> Problem {
     let (kind, cause) = match peer {
-        Peer::Plain | Peer::WithoutCertificate => {
+        Peer::WithoutTls | Peer::WithoutCertificate => {
             (ProblemKind::Unauthenticated, "no certificate was presented".to_owned())
         }
         Peer::WithoutRole => (ProblemKind::Forbidden, "the certificate has no role".to_owned()),
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn administration_is_for_operators_and_nodes() {
-        for peer in [Peer::Plain, Peer::WithRole(Role::Operator), Peer::WithRole(Role::Node(2))] {
+        for peer in [Peer::WithoutTls, Peer::WithRole(Role::Operator), Peer::WithRole(Role::Node(2))] {
             assert!(require_admin(peer).is_ok());
         }
         for peer in

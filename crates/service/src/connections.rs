@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures::Stream;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use seams::saturating;
-use tls::{AcceptedStream, ApplicationProtocol, Identity, PeerSlot};
+use tls::{AcceptedStream, ApplicationProtocol, Identity, PeerIdentityCell};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::time::{Sleep, sleep};
@@ -36,9 +36,9 @@ pub(crate) use table::{ConnectionTable, EVICTED_CONNECTIONS, REFUSED_CONNECTIONS
 pub const CONNECTIONS_MAX: usize = 8_192;
 /// The process's open-file limit is divided by this value to get one server's connection limit. A process runs up to
 /// two servers, so half of its file descriptors remain for other uses.
-const OPEN_FILES_DIVISOR: usize = 4;
+const OPEN_FILES_TO_CONNECTIONS_RATIO: usize = 4;
 /// The open-file limit to assume if the system reports none. This is a common default.
-const OPEN_FILES_DEFAULT: usize = 1_024;
+const OPEN_FILE_LIMIT_DEFAULT: usize = 1_024;
 /// The timeout for receiving the first bytes of a new connection. It allows for three retransmissions on the slowest
 /// link.
 pub const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,20 +54,20 @@ pub fn raise_open_file_limit() -> usize {
     let raised_limits = rustix::process::Rlimit { current: limits.maximum, ..limits };
     let effective_limit =
         if setrlimit(Resource::Nofile, raised_limits).is_ok() { limits.maximum } else { limits.current };
-    effective_limit.map_or(OPEN_FILES_DEFAULT, saturating::to_usize)
+    effective_limit.map_or(OPEN_FILE_LIMIT_DEFAULT, saturating::to_usize)
 }
 
 /// How many connections one server accepts, given the process's limit of open files.
 #[must_use]
 pub fn connections_max(open_files: usize) -> usize {
-    (open_files / OPEN_FILES_DIVISOR).clamp(1, CONNECTIONS_MAX)
+    (open_files / OPEN_FILES_TO_CONNECTIONS_RATIO).clamp(1, CONNECTIONS_MAX)
 }
 
 /// A TCP listener that limits the number of connections, in total and per IP address.
 #[derive(Debug)]
 pub struct LimitedListener {
     listener: TcpListener,
-    preface_bytes: usize,
+    client_preface_length: usize,
     connection_table: Arc<ConnectionTable>,
     tls: Option<(Identity, ApplicationProtocol)>,
 }
@@ -77,7 +77,12 @@ impl LimitedListener {
     /// `preface_bytes` within [`PREFACE_TIMEOUT`].
     #[must_use]
     pub fn new(listener: TcpListener, connections_max: usize, preface_bytes: usize) -> Self {
-        Self { listener, preface_bytes, connection_table: ConnectionTable::new(connections_max), tls: None }
+        Self {
+            listener,
+            client_preface_length: preface_bytes,
+            connection_table: ConnectionTable::new(connections_max),
+            tls: None,
+        }
     }
 
     pub(crate) fn connection_table(&self) -> Arc<ConnectionTable> {
@@ -110,7 +115,8 @@ impl LimitedListener {
                 tracing::debug!(%error, %address, "a connection failed while it was being set up");
                 continue;
             }
-            let preface = PendingPreface { bytes_left: self.preface_bytes, deadline: Box::pin(sleep(PREFACE_TIMEOUT)) };
+            let preface =
+                PendingPreface { bytes_left: self.client_preface_length, deadline: Box::pin(sleep(PREFACE_TIMEOUT)) };
             let preface = Some(preface).filter(|preface| preface.bytes_left > 0);
             let stream = match &self.tls {
                 None => AcceptedStream::plain(stream),
@@ -138,7 +144,7 @@ pub struct Caller {
     /// The client's IP address.
     pub address: IpAddr,
     /// The role and subject of the caller's certificate, if the caller presented one.
-    pub peer: PeerSlot,
+    pub tls_identity: PeerIdentityCell,
     connection: ConnectionHandle,
     received_bytes: Arc<AtomicUsize>,
 }
@@ -253,7 +259,7 @@ impl Connected for Connection {
     fn connect_info(&self) -> Caller {
         Caller {
             address: self.permit.address,
-            peer: self.stream.peer(),
+            tls_identity: self.stream.peer(),
             connection: self.permit.handle.clone(),
             received_bytes: Arc::clone(&self.received_bytes),
         }

@@ -26,14 +26,14 @@ pub use process::ProcessHealth;
 pub use report::{HealthCondition, HealthReport, Severity};
 
 /// The interval at which health conditions are checked for changes to log.
-const LOG_INTERVAL: Duration = Duration::from_secs(1);
+const HEALTH_CHANGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Produces health reports by combining the checks common to all processes with role-specific checks. Clones share
 /// their state.
 #[derive(Clone)]
 pub struct HealthMonitor {
     process_health: ProcessHealth,
-    role_checks: Arc<dyn Fn(&mut HealthReport) + Send + Sync>,
+    role_specific_health_check: Arc<dyn Fn(&mut HealthReport) + Send + Sync>,
 }
 
 impl fmt::Debug for HealthMonitor {
@@ -46,13 +46,13 @@ impl HealthMonitor {
     /// Creates a monitor. `role_checks` adds the conditions of the process's role. The callback runs for every probe,
     /// so it must not block.
     pub fn new(process: ProcessHealth, role_checks: impl Fn(&mut HealthReport) + Send + Sync + 'static) -> Self {
-        Self { process_health: process, role_checks: Arc::new(role_checks) }
+        Self { process_health: process, role_specific_health_check: Arc::new(role_checks) }
     }
 
     /// Runs the common and role-specific health checks, and returns the resulting report.
     pub fn report(&self) -> HealthReport {
         let mut report = self.process_health.report();
-        (self.role_checks)(&mut report);
+        (self.role_specific_health_check)(&mut report);
         report
     }
 
@@ -64,7 +64,7 @@ impl HealthMonitor {
     pub async fn log_changes(self) {
         let (mut logged, mut has_been_ready) = (BTreeSet::new(), false);
         loop {
-            tokio::time::sleep(LOG_INTERVAL).await;
+            tokio::time::sleep(HEALTH_CHANGE_POLL_INTERVAL).await;
             let report = self.report();
             has_been_ready |= report.is_ready();
             for HealthCondition { name, severity, message } in

@@ -9,7 +9,7 @@ use ledger::signature::SigningKey;
 use seams::{Entropy, OsEntropy};
 use tls::{KeyFault, read_seed, write_seed};
 
-use crate::lost_state::{LostState, StateInventory, check_losses_accepted};
+use crate::lost_state::{LostPersistentState, StateInventory, check_operator_accepted_losses};
 
 /// The file with a process's private key.
 #[derive(Debug, Clone, Copy)]
@@ -17,8 +17,8 @@ pub struct KeyFile<'a> {
     /// The path of the key file.
     pub path: &'a Path,
     /// The value of `--accept-lost`, with which the operator can allow a lost key to be replaced.
-    pub accept_lost: Option<&'a str>,
-    /// A description of the consequences of replacing a lost key. See [`LostState::consequence`].
+    pub accept_lost_flag_value: Option<&'a str>,
+    /// A description of the consequences of replacing a lost key. See [`LostPersistentState::consequence`].
     pub loss_consequence: &'static str,
 }
 
@@ -36,12 +36,12 @@ impl KeyFile<'_> {
                  this process under a different key",
             )?),
         };
-        let lost_key = (seed.is_none() && had_key()?).then(|| LostState {
+        let lost_key = (seed.is_none() && had_key()?).then(|| LostPersistentState {
             name: "key",
             description: format!("the key file {}", self.path.display()),
             consequence: self.loss_consequence,
         });
-        check_losses_accepted(lost_key.as_slice(), self.accept_lost)?;
+        check_operator_accepted_losses(lost_key.as_slice(), self.accept_lost_flag_value)?;
         Ok(SigningKey::from_seed(seed.map_or_else(|| create_key_file(self.path), Ok)?))
     }
 
@@ -91,7 +91,7 @@ mod tests {
     fn a_key_file_is_created_once() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("sub/node.key");
-        let file = KeyFile { path: &path, accept_lost: None, loss_consequence: "" };
+        let file = KeyFile { path: &path, accept_lost_flag_value: None, loss_consequence: "" };
         let open = |file: KeyFile<'_>| file.open(|| file.is_in_inventory()).map(|key| key.party());
         let created = open(file).unwrap();
         file.add_to_inventory();
@@ -99,6 +99,6 @@ mod tests {
 
         fs::remove_file(&path).unwrap();
         assert!(open(file).unwrap_err().to_string().contains("sub/node.key") && !path.exists());
-        assert_ne!(open(KeyFile { accept_lost: Some("key"), ..file }).unwrap(), created);
+        assert_ne!(open(KeyFile { accept_lost_flag_value: Some("key"), ..file }).unwrap(), created);
     }
 }

@@ -2,7 +2,7 @@
 //! (docs/operating/lost-state.md).
 //!
 //! Before a process creates any state, it lists the previously used state that is now missing, and calls
-//! [`check_losses_accepted`]. The process infers previous use from its other files, or from its inventory file
+//! [`check_operator_accepted_losses`]. The process infers previous use from its other files, or from its inventory file
 //! ([`StateInventory`]).
 
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ const INVENTORY_HEADER: &str = "# Seriatim has used the state listed here, and r
 
 /// Persistent state, such as a key file or a database, that a process has used before and that is now missing.
 #[derive(Debug, Clone)]
-pub struct LostState {
+pub struct LostPersistentState {
     /// The value of `--accept-lost` that allows the process to start without this state.
     pub name: &'static str,
     /// A description of the missing state and its location, such as `the key file data/node.key`.
@@ -36,7 +36,10 @@ pub struct LostStateFault(String);
 ///
 /// # Errors
 /// If any loss is not accepted. The message names all such losses.
-pub fn check_losses_accepted(lost: &[LostState], accepted_names: Option<&str>) -> Result<(), LostStateFault> {
+pub fn check_operator_accepted_losses(
+    lost: &[LostPersistentState],
+    accepted_names: Option<&str>,
+) -> Result<(), LostStateFault> {
     let accepted_names = trim_quotes(accepted_names.unwrap_or_default()).split(',').map(str::trim);
     let accepted_names: BTreeSet<&str> = accepted_names.filter(|name| !name.is_empty()).collect();
     let lost_names: BTreeSet<&str> = lost.iter().map(|state| state.name).collect();
@@ -51,7 +54,7 @@ pub fn check_losses_accepted(lost: &[LostState], accepted_names: Option<&str>) -
              from a backup. To continue without it, run once with `--accept-lost {names}`. {consequences}"
         )));
     }
-    for LostState { description, consequence, .. } in lost {
+    for LostPersistentState { description, consequence, .. } in lost {
         tracing::warn!("starting without {description}, as --accept-lost permits. {consequence}");
     }
     for name in accepted_names.difference(&lost_names) {
@@ -143,14 +146,17 @@ mod tests {
 
     #[test]
     fn every_loss_must_be_accepted_by_name() {
-        let lost =
-            ["keys", "tokens"].map(|name| LostState { name, description: format!("the {name}"), consequence: "" });
+        let lost = ["keys", "tokens"].map(|name| LostPersistentState {
+            name,
+            description: format!("the {name}"),
+            consequence: "",
+        });
         for accepted in [None, Some(""), Some("keys"), Some("true")] {
-            let refusal = check_losses_accepted(&lost, accepted).unwrap_err().to_string();
+            let refusal = check_operator_accepted_losses(&lost, accepted).unwrap_err().to_string();
             assert!(refusal.contains("the tokens") && refusal.contains("--accept-lost keys,tokens"), "{refusal}");
         }
-        check_losses_accepted(&lost, Some("tokens, keys")).unwrap();
-        check_losses_accepted(&[], None).unwrap();
+        check_operator_accepted_losses(&lost, Some("tokens, keys")).unwrap();
+        check_operator_accepted_losses(&[], None).unwrap();
     }
 
     #[test]

@@ -18,7 +18,7 @@ use prometheus_client::registry::Registry;
 use crate::health::HealthMonitor;
 use health::HealthMetrics;
 use process::ProcessMetrics;
-use standard::StandardMetrics;
+use standard::StandardProcessMetrics;
 
 pub use calls::CallMetricsService;
 pub use writer::{Labels, MetricsWriter, Series, to_metric_value};
@@ -41,7 +41,7 @@ pub trait Metrics: fmt::Debug + Send + Sync + 'static {
 /// Never fails in practice, because the text is written to memory.
 pub fn render_metrics(role: &'static str, health: &HealthMonitor, metrics: impl Metrics) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(MetricsCollector(StandardMetrics::read())));
+    registry.register_collector(Box::new(MetricsCollector(StandardProcessMetrics::read())));
     let prefixed_registry = registry.sub_registry_with_prefix(METRIC_NAME_PREFIX);
     prefixed_registry
         .register_collector(Box::new(MetricsCollector(ProcessMetrics::read(role, health.process_health().identity()))));

@@ -106,7 +106,7 @@ macro_rules! settings {
 ///
 /// # Errors
 /// If the file cannot be read, is not valid TOML, or has an unknown key.
-pub fn read_file<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigFault> {
+pub fn read_settings_file<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigFault> {
     let text = seams::files::read_text(path)
         .map_err(|source| ConfigFault::UnreadableFile { path: path.to_path_buf(), source })?;
     toml::from_str(&text)
@@ -152,7 +152,7 @@ pub fn trim_setting(flag: &str, setting: Option<String>) -> Result<Option<String
 ///
 /// # Errors
 /// If the name is empty or has control characters.
-pub fn cluster_name(setting: Option<String>) -> Result<String, ConfigFault> {
+pub fn resolve_cluster_name(setting: Option<String>) -> Result<String, ConfigFault> {
     let cluster = trim_setting("--cluster", setting)?.unwrap_or_else(|| CLUSTER_NAME_DEFAULT.to_owned());
     if cluster.is_empty() {
         return Err(ConfigFault::InvalidSettings("--cluster is empty: set the ledger's name".to_owned()));

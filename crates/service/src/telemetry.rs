@@ -29,12 +29,12 @@ pub use spans::{SpanMetrics, init_traces, shut_down_traces, span_metrics};
 /// * A warning for every failed message to an unreachable member. The sequencer logs once when a member becomes
 ///   unreachable and once when it recovers.
 /// * A message for each call after Raft has stopped. The caller also gets an error.
-const FILTER_DEFAULT: &str = "info,openraft=warn,openraft::raft::responder=error,openraft::core::heartbeat=off,\
+const LOG_FILTER_DEFAULT: &str = "info,openraft=warn,openraft::raft::responder=error,openraft::core::heartbeat=off,\
     openraft::replication=error,openraft::engine::handler::replication_handler=error,openraft::raft::raft_inner=off,\
     h2=warn,hyper=warn,tonic=warn,tower=warn,opentelemetry=warn";
 /// The environment variable for log filter directives, in the syntax of `tracing_subscriber::EnvFilter`. The directives
 /// extend the default filter, or replace it if they set the global level to `error` or `off`.
-pub const FILTER_VARIABLE: &str = "SERIATIM_LOG";
+pub const LOG_FILTER_ENV_VAR: &str = "SERIATIM_LOG";
 
 /// The active log filter directives, and the handle for changing them at run time. `None` until [`init`] has set up
 /// logging.
@@ -50,10 +50,10 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Initialises logging to standard error through a background thread. Only the first call in a process has an effect.
 /// Call [`flush`] before the process exits.
 pub fn init(format: LogFormat) {
-    let text = std::env::var(FILTER_VARIABLE).unwrap_or_default();
+    let text = std::env::var(LOG_FILTER_ENV_VAR).unwrap_or_default();
     let filter = build_filter(&text);
     let filter_error = filter.as_ref().err().map(ToString::to_string);
-    let filter = filter.unwrap_or_else(|_| EnvFilter::new(FILTER_DEFAULT));
+    let filter = filter.unwrap_or_else(|_| EnvFilter::new(LOG_FILTER_DEFAULT));
     let (filter, handle) = reload::Layer::new(filter);
     let (registry, lines) = (
         tracing_subscriber::registry().with(filter),
@@ -69,10 +69,10 @@ pub fn init(format: LogFormat) {
         *ACTIVE_LOG_FILTER.lock() = Some((level.to_owned(), handle));
     }
     if let Some(error) = filter_error {
-        tracing::warn!("{FILTER_VARIABLE}={text} is ignored: {error}. For example: info,node::gateway=debug");
+        tracing::warn!("{LOG_FILTER_ENV_VAR}={text} is ignored: {error}. For example: info,node::gateway=debug");
     } else if let Some(word) = find_mistyped_level(&text) {
         tracing::warn!(
-            "{FILTER_VARIABLE}: \"{word}\" is treated as a module name. Levels are error, warn, info, debug and trace"
+            "{LOG_FILTER_ENV_VAR}: \"{word}\" is treated as a module name. Levels are error, warn, info, debug and trace"
         );
     }
 }
@@ -106,8 +106,8 @@ pub fn print_exit_message(message: &str) {
     }
 }
 
-pub(crate) fn dropped_lines() -> &'static IncidentCounter {
-    &LOG_QUEUE.dropped_lines
+pub(crate) fn dropped_log_line_counter() -> &'static IncidentCounter {
+    &LOG_QUEUE.dropped_line_counter
 }
 
 /// Returns the log filter directives, after replacing them with `new` if given. The change lasts until the process
@@ -151,7 +151,7 @@ fn build_filter(text: &str) -> Result<EnvFilter, ParseError> {
     if global_level.is_some_and(|level| level < LevelFilter::WARN) {
         return EnvFilter::try_new(text);
     }
-    EnvFilter::try_new(format!("{FILTER_DEFAULT},{text}").trim_end_matches(','))
+    EnvFilter::try_new(format!("{LOG_FILTER_DEFAULT},{text}").trim_end_matches(','))
 }
 
 /// The prefix of the panic message that the standard library uses when `println!` or `eprintln!` fails.

@@ -17,13 +17,13 @@ struct DiskArchive {
     table: ScratchTable,
     history_horizon: Arc<Mutex<HistoryHorizon>>,
     /// A negative cache of the keys that a prefetch found to be absent from the table.
-    absent_keys: Mutex<HashSet<FactKey>>,
-    /// A lock that prevents rows from being added during a prefetch, which would make `absent_keys` stale.
+    known_absent_keys: Mutex<HashSet<FactKey>>,
+    /// A lock that prevents rows from being added during a prefetch, which would make `known_absent_keys` stale.
     prefetch_lock: RwLock<()>,
 }
 
 /// Opens the checker's on-disk store of replay history under `parent`, starting from the copy in `saved` if given. Both
-/// directories must be on the same file system. This function can be used as a [`checker::archive::OpenArchive`].
+/// directories must be on the same file system. This function can be used as a [`checker::archive::OpenArchiveFn`].
 ///
 /// # Errors
 /// The saved archive is missing or corrupt.
@@ -37,7 +37,7 @@ pub fn open_archive(parent: &Path, saved: Option<&Path>) -> io::Result<Arc<dyn A
     Ok(Arc::new(DiskArchive {
         table: ScratchTable::open(parent, saved, expiry)?,
         history_horizon: horizon,
-        absent_keys: Mutex::default(),
+        known_absent_keys: Mutex::default(),
         prefetch_lock: RwLock::default(),
     }))
 }
@@ -49,7 +49,7 @@ fn decode_fact(key: &[u8], value: &[u8]) -> io::Result<Fact> {
 
 impl Archive for DiskArchive {
     fn get(&self, key: &FactKey) -> io::Result<Option<Fact>> {
-        if self.absent_keys.lock().contains(key) {
+        if self.known_absent_keys.lock().contains(key) {
             return Ok(None);
         }
         let key = canonical_bytes(key);
@@ -59,18 +59,18 @@ impl Archive for DiskArchive {
     fn prefetch(&self, keys: &[FactKey]) {
         let Some(_unchanged) = self.prefetch_lock.try_read() else { return };
         let mut uncached_keys: Vec<FactKey> = {
-            let absent_keys = self.absent_keys.lock();
+            let absent_keys = self.known_absent_keys.lock();
             keys.iter().filter(|key| !absent_keys.contains(key)).copied().collect()
         };
         // Ignore read errors, because the replay repeats the read and reports the error in log order.
         uncached_keys.retain(|key| matches!(self.table.get(&canonical_bytes(key)), Ok(None)));
-        self.absent_keys.lock().extend(uncached_keys);
+        self.known_absent_keys.lock().extend(uncached_keys);
     }
 
     fn add(&self, facts: &[Fact], horizon: HistoryHorizon) -> io::Result<()> {
         let _adding = self.prefetch_lock.write();
         if !is_injected(InjectedBug::StalePrefetchUsed) {
-            self.absent_keys.lock().clear();
+            self.known_absent_keys.lock().clear();
         }
         *self.history_horizon.lock() = horizon;
         let (mut bytes, mut spans) = (Vec::new(), Vec::with_capacity(facts.len()));

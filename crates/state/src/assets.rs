@@ -13,7 +13,7 @@ use ledger::note::AssetDescription;
 use ledger::{AssetType, Sequence};
 use storage::Table;
 
-use super::tables::View;
+use super::tables::StateView;
 use super::{LedgerState, StateFault, first_use};
 
 const ASSET_KEY_PREFIX: &[u8] = b"asset";
@@ -21,7 +21,7 @@ const ASSET_KEY_PREFIX: &[u8] = b"asset";
 /// An asset's description (its name and decimal places), and whether the asset was used before the issuer published
 /// that description.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AssetRecord {
+pub struct AssetDescriptionStatus {
     /// The asset's first description, with the log position of the transaction that carried it.
     pub description: Option<(Sequence, AssetDescription)>,
     /// Whether an output of the asset was created before, or in, the transaction that declared the asset's name and
@@ -51,9 +51,9 @@ impl LedgerState {
 
     /// Returns the name and decimal places that the asset's issuer first declared, and whether the asset was used
     /// before then.
-    pub fn asset_record(&self, asset: &AssetType) -> Result<AssetRecord, StateFault> {
+    pub fn asset_record(&self, asset: &AssetType) -> Result<AssetDescriptionStatus, StateFault> {
         self.query(|view| {
-            let (description, first_use) = (view.asset_description(asset)?, view.first_use_position(asset)?);
+            let (description, first_use) = (view.asset_description(asset)?, view.first_use_log_position(asset)?);
             let used_undescribed = match &description {
                 None => Some(first_use.is_some()),
                 Some((described, _)) if first_use.is_some_and(|first| first <= *described) => Some(true),
@@ -64,12 +64,12 @@ impl LedgerState {
                 }
                 Some(_) => Some(false),
             };
-            Ok(AssetRecord { description, was_used_before_description: used_undescribed })
+            Ok(AssetDescriptionStatus { description, was_used_before_description: used_undescribed })
         })
     }
 }
 
-impl View<'_> {
+impl StateView<'_> {
     fn asset_description(&self, asset: &AssetType) -> Result<Option<(Sequence, AssetDescription)>, StateFault> {
         if let Some((key, row)) = self.store.scan(Table::Meta, &description_prefix(asset), &[], 1)?.first() {
             let position = key.last_chunk().map(|position| Sequence::new(u64::from_be_bytes(*position)));

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use checker::attestation::{AttestationFault, BATCHES_MAX};
+use checker::attestation::{AttestationFault, BATCHES_PER_ATTESTATION_MAX};
 use checker::{Attestation, Statement, Verdict};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::check::LedgerIdentity;
@@ -25,7 +25,7 @@ use storage::Table;
 use super::codec;
 use super::coverage::RANGES_PER_PROVER_MAX;
 use super::query::{ReadKey, read_all};
-use super::tables::View;
+use super::tables::StateView;
 use super::{CoreMetadata, LedgerState, ProofGap, StateFault};
 
 /// The maximum size of an accepted attestation, in bytes. The bundle size limit is enough, because an attestation
@@ -63,7 +63,7 @@ pub enum AttestationRefusal {
     /// The attestation does not follow the prover's previous attestation.
     #[error(
         "the attestation begins with batch {first_batch}, but this prover's next attestation must begin with {expected_batch} and \
-         have the predecessor {expected_predecessor}"
+         have the predecessor {expected_previous_hash}"
     )]
     OutOfSequence {
         /// The first batch that the attestation covers.
@@ -71,13 +71,13 @@ pub enum AttestationRefusal {
         /// The batch with which the attestation should begin: the batch after those that the prover last attested.
         expected_batch: u64,
         /// The hash of the prover's last attestation.
-        expected_predecessor: Hash,
+        expected_previous_hash: Hash,
     },
     /// The attestation would exceed the limit on the number of disjoint batch ranges that one prover may prove.
     #[error(
         "this prover's key has proved {RANGES_PER_PROVER_MAX} separate ranges of batches, which is the limit: replace the key"
     )]
-    TooManyRanges,
+    TooManyProvedBatchRanges,
     /// The attestation covers batches that do not exist yet.
     #[error("the attestation covers batches up to {last_batch}, but the ledger ends with {newest_batch}")]
     AheadOfLedger {
@@ -127,17 +127,18 @@ impl ProverProgress {
     /// too high once the alarm for a refutation has been cleared.
     pub fn first_unproved_batch(&self) -> Option<u64> {
         (self.last_proved_batch < self.last_batch).then(|| match (self.last_proved_batch, &self.alarm) {
-            (0, Some(alarm)) => self.first_batch_upper_bound().min(alarm.batch),
-            (0, None) => {
-                self.first_batch_upper_bound().saturating_sub(u64::from(self.inconclusive_batch_count == 0)).max(1)
-            }
+            (0, Some(alarm)) => self.estimate_first_attested_batch().min(alarm.batch),
+            (0, None) => self
+                .estimate_first_attested_batch()
+                .saturating_sub(u64::from(self.inconclusive_batch_count == 0))
+                .max(1),
             (proved_batch, _) => proved_batch + 1,
         })
     }
 
     /// Estimates the first batch that the prover attested, by counting back from its last batch. The result is an upper
     /// bound, because refuted batches are not counted.
-    pub(super) const fn first_batch_upper_bound(&self) -> u64 {
+    pub(super) const fn estimate_first_attested_batch(&self) -> u64 {
         (self.last_batch + 1).saturating_sub(self.proved_batch_count + self.inconclusive_batch_count)
     }
 }
@@ -167,7 +168,7 @@ pub struct ProofProgress {
     /// The last batch of the unbroken range that the required number of provers have proved. Proof gaps that the
     /// operator has acknowledged do not break the range. Before protocol version 12, neither do batches that a new
     /// prover skipped.
-    pub attested_batch: u64,
+    pub attested_through_batch: u64,
     /// The number of provers that must prove a batch for it to count as attested.
     pub required_prover_count: u16,
     /// The progress of each configured prover, or `None` for a prover that has not attested yet.
@@ -187,12 +188,12 @@ pub(super) struct AdmittedAttestation {
     pub(super) is_valid_proof: bool,
     /// The alarm raised by this attestation, if any.
     pub(super) raised_alarm: Option<Alarm>,
-    pub(super) rows: [(Vec<u8>, Vec<u8>); 2],
+    pub(super) rows_to_write: [(Vec<u8>, Vec<u8>); 2],
 }
 
 impl AttestationState {
     /// Records an admitted attestation.
-    pub(super) fn record(&mut self, admitted: &AdmittedAttestation) {
+    pub(super) fn record_attestation(&mut self, admitted: &AdmittedAttestation) {
         assert_eq!(
             admitted.progress.last_attestation_number,
             self.attestation_count + 1,
@@ -211,8 +212,9 @@ impl AttestationState {
 }
 
 impl CoreMetadata {
-    /// Returns the batch up to which enough provers have proved every batch. See [`ProofProgress::attested_batch`].
-    pub(super) fn attested_batch(&self) -> u64 {
+    /// Returns the batch up to which enough provers have proved every batch. See
+    /// [`ProofProgress::attested_through_batch`].
+    pub(super) fn attested_through_batch(&self) -> u64 {
         let set = &self.configuration.provers;
         let ends = set
             .keys
@@ -231,7 +233,7 @@ impl CoreMetadata {
     pub(super) fn attestation_retention(&self) -> AttestationRetention {
         AttestationRetention {
             first_retained_batch: self.evidence_pruning_boundary().batch,
-            last_prunable_attestation: self.last_prunable_attestation(),
+            last_prunable_attestation_number: self.last_prunable_attestation_number(),
         }
     }
 }
@@ -245,7 +247,7 @@ pub(super) fn batch_reached_by_quorum(required: u16, batches: impl Iterator<Item
 
 /// Validates an attestation and, if it is accepted, computes the prover's new progress and the rows to store.
 pub(super) fn admit_attestation(
-    view: &View<'_>,
+    view: &StateView<'_>,
     identity: &LedgerIdentity,
     bytes: &[u8],
 ) -> Result<Result<AdmittedAttestation, AttestationRefusal>, StateFault> {
@@ -304,7 +306,7 @@ pub(super) fn admit_attestation(
         last_batch,
         is_valid_proof: is_proof,
         raised_alarm: alarm,
-        rows,
+        rows_to_write: rows,
     }))
 }
 
@@ -334,7 +336,7 @@ fn decode_and_validate(
         Some(proved) => {
             let batches = (statement.first_batch..=statement.last_batch).into();
             if proved.union(&batches).ranges().len() > RANGES_PER_PROVER_MAX {
-                return Err(AttestationRefusal::TooManyRanges);
+                return Err(AttestationRefusal::TooManyProvedBatchRanges);
             }
             let is_backfill = named_predecessor == Attestation::NONE
                 && prover_progress.is_some_and(|prover_progress| {
@@ -349,7 +351,7 @@ fn decode_and_validate(
         return Err(AttestationRefusal::OutOfSequence {
             first_batch: statement.first_batch,
             expected_batch: expected,
-            expected_predecessor: predecessor,
+            expected_previous_hash: predecessor,
         });
     }
     if statement.last_batch > head.batch {
@@ -360,19 +362,19 @@ fn decode_and_validate(
 
 /// Returns an alarm message if the attestation proves a Merkle root that differs from this ledger's root for the same
 /// batch.
-fn find_head_mismatch(view: &View<'_>, attestation: &Attestation) -> Result<Option<String>, StateFault> {
+fn find_head_mismatch(view: &StateView<'_>, attestation: &Attestation) -> Result<Option<String>, StateFault> {
     let Statement { last_batch, after, .. } = &attestation.findings.statement;
     if !attestation.findings.verdict.is_proved()
         || *last_batch < view.memory.core_metadata.evidence_pruning_boundary().batch
     {
         return Ok(None);
     }
-    let agrees = view.root_of_batch(after.next, after.batch)? == Some(*after.log_root.as_bytes());
+    let agrees = view.merkle_root_after_batch(after.next, after.batch)? == Some(*after.log_root.as_bytes());
     Ok((!agrees).then(|| format!("its proof of batch {last_batch} ends with another head than the ledger's")))
 }
 
 /// Returns an alarm message if another prover proved one of the attestation's batches from different evidence.
-fn find_contradiction(view: &View<'_>, attestation: &Attestation) -> Result<Option<String>, StateFault> {
+fn find_contradiction(view: &StateView<'_>, attestation: &Attestation) -> Result<Option<String>, StateFault> {
     let statement = &attestation.findings.statement;
     if !attestation.findings.verdict.is_proved() {
         return Ok(None);
@@ -441,14 +443,14 @@ fn scan_batch_index(
 #[derive(Debug, Clone, Copy)]
 pub(super) struct AttestationRetention {
     first_retained_batch: u64,
-    last_prunable_attestation: u64,
+    last_prunable_attestation_number: u64,
 }
 
 impl AttestationRetention {
     /// Returns whether an attestation row or batch index row is retained.
     pub(super) fn retains(self, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
         let number = read_attestation_number(key.strip_prefix(&[ATTESTATION_KEY_PREFIX]).unwrap_or(value))?;
-        Ok(read_last_batch(key, value)? >= self.first_retained_batch || number > self.last_prunable_attestation)
+        Ok(read_last_batch(key, value)? >= self.first_retained_batch || number > self.last_prunable_attestation_number)
     }
 
     /// Returns up to about `limit` keys of rows that are no longer retained.
@@ -468,9 +470,9 @@ impl AttestationRetention {
     }
 }
 
-impl View<'_> {
+impl StateView<'_> {
     /// Returns the Merkle root of the log after `batch`, where `size` is the size of the log at that point.
-    fn root_of_batch(&self, size: ledger::Sequence, batch: u64) -> Result<Option<[u8; 32]>, StateFault> {
+    fn merkle_root_after_batch(&self, size: ledger::Sequence, batch: u64) -> Result<Option<[u8; 32]>, StateFault> {
         if let Some(root) = self.overlays().find_map(|overlay| overlay.merkle_roots.get(&(size, batch))) {
             return Ok(Some(*root));
         }
@@ -480,8 +482,8 @@ impl View<'_> {
 
     fn attestation(&self, number: u64) -> Result<Option<Arc<Attestation>>, StateFault> {
         let key = attestation_key(number);
-        let recent = self.overlays().find_map(|overlay| overlay.attestations.get(&key)).cloned();
-        self.store.load(ReadKey::Derived("attestation", key.clone()), move |kv| {
+        let recent = self.overlays().find_map(|overlay| overlay.attestation_rows_by_key.get(&key)).cloned();
+        self.store.load(ReadKey::DerivedValue("attestation", key.clone()), move |kv| {
             let row = if recent.is_some() { recent } else { kv.get(Table::Attestations, &key)? };
             row.map(|row| Attestation::try_from_slice(&row).map(Arc::new))
                 .transpose()
@@ -493,9 +495,9 @@ impl View<'_> {
     /// attestation's last batch.
     fn attestation_numbers_for_batches(&self, first: u64, last: u64) -> Result<Vec<(Party, u64)>, StateFault> {
         let from = batch_index_key(first.max(self.memory.core_metadata.evidence_pruning_boundary().batch), None);
-        // Stop the scan `BATCHES_MAX` batches after `last`. No attestation covers more batches than that, so later
-        // attestations cannot include `last`.
-        let end = batch_index_key(last.saturating_add(saturating::to_u64(BATCHES_MAX)), None);
+        // Stop the scan `BATCHES_PER_ATTESTATION_MAX` batches after `last`. No attestation covers more batches than
+        // that, so later attestations cannot include `last`.
+        let end = batch_index_key(last.saturating_add(saturating::to_u64(BATCHES_PER_ATTESTATION_MAX)), None);
         if from >= end {
             // The requested batches were pruned so long ago that no retained attestation covers them.
             return Ok(Vec::new());
@@ -503,13 +505,16 @@ impl View<'_> {
         // Read all matching rows, both on disk and in memory. With a row limit, the result would depend on when this
         // replica last flushed.
         let (key, range) =
-            (ReadKey::Derived("attestation numbers", [&from[..], &end].concat()), from.clone()..end.clone());
+            (ReadKey::DerivedValue("attestation numbers", [&from[..], &end].concat()), from.clone()..end.clone());
         let stored_rows = self.store.load(key, move |kv| scan_batch_index(kv, range.start, &range.end, usize::MAX))?;
         let mut rows: BTreeMap<Vec<u8>, Bytes> =
             stored_rows.into_iter().map(|(key, row)| (key.to_vec(), row)).collect();
         for overlay in self.overlays() {
             rows.extend(
-                overlay.attestations.range(from.clone()..end.clone()).map(|(key, row)| (key.clone(), row.clone())),
+                overlay
+                    .attestation_rows_by_key
+                    .range(from.clone()..end.clone())
+                    .map(|(key, row)| (key.clone(), row.clone())),
             );
         }
         // For each prover, stop after the first attestation that extends to batch `last`. A prover's attestations do
@@ -529,7 +534,7 @@ impl View<'_> {
 impl LedgerState {
     /// Checks whether an attestation would be accepted in the current state.
     pub fn check_attestation(&self, bytes: &[u8]) -> Result<(), AttestationRefusal> {
-        let core = self.read_memory().core_metadata.clone();
+        let core = self.read_lock_memory_state().core_metadata.clone();
         decode_and_validate(&core, &self.identity, bytes).map(drop)
     }
 
@@ -537,18 +542,18 @@ impl LedgerState {
     #[must_use]
     pub fn is_last_attestation(&self, bytes: &[u8]) -> bool {
         let Ok(attestation) = Attestation::try_from_slice(bytes) else { return false };
-        let memory = self.read_memory();
+        let memory = self.read_lock_memory_state();
         let progress = memory.core_metadata.attestation_state.progress_by_prover.get(&attestation.prover);
         progress.is_some_and(|progress| progress.last_attestation_hash == attestation.hash())
     }
 
     /// Returns a summary of how far the provers have proved the ledger.
     pub fn proof_status(&self) -> ProofProgress {
-        let core = &self.read_memory().core_metadata;
+        let core = &self.read_lock_memory_state().core_metadata;
         let set = &core.configuration.provers;
         ProofProgress {
             attestation_count: core.attestation_state.attestation_count,
-            attested_batch: core.attested_batch(),
+            attested_through_batch: core.attested_through_batch(),
             required_prover_count: set.required,
             progress_by_prover: set
                 .keys
@@ -577,18 +582,18 @@ impl LedgerState {
 
     /// Returns the encoded attestations and their numbers, starting at number `from` (the first is 1). The result has
     /// at most `limit` attestations and 8 MiB. Pruned attestations are omitted.
-    pub fn attestations(&self, from: u64, limit: usize) -> Result<Vec<(u64, Bytes)>, StateFault> {
+    pub fn encoded_attestation_page(&self, from: u64, limit: usize) -> Result<Vec<(u64, Bytes)>, StateFault> {
         let limit = limit.min(ATTESTATIONS_PER_PAGE_MAX);
         self.query(|view| {
             let from = attestation_key(from);
             let mut found = BTreeMap::new();
             for overlay in view.overlays() {
-                let recent = overlay.attestations.range(from.clone()..vec![BATCH_INDEX_KEY_PREFIX]);
+                let recent = overlay.attestation_rows_by_key.range(from.clone()..vec![BATCH_INDEX_KEY_PREFIX]);
                 found.extend(recent.take(limit).map(|(key, value)| (key.clone(), value.clone())));
             }
             // Also read a page from disk, because flushed attestations precede the attestations that are only in
             // memory.
-            let stored_rows = view.store.load(ReadKey::Derived("attestation page", from.clone()), move |kv| {
+            let stored_rows = view.store.load(ReadKey::DerivedValue("attestation page", from.clone()), move |kv| {
                 read_attestation_page(kv, from, limit)
             })?;
             found.extend(stored_rows.into_iter().map(|(key, value)| (key.to_vec(), value)));

@@ -14,11 +14,11 @@ use super::{LedgerState, StateFault};
 #[derive(Debug)]
 pub struct BalanceScan {
     key_prefix: Vec<u8>,
-    now: LogTime,
+    current_log_time: LogTime,
     balances: AssetBalances,
     /// The pages of outputs scanned so far, excluding the final page. Each entry is the batch number at which the page
     /// was read, and the page's last key.
-    scanned_pages: Vec<(u64, OwnerKey)>,
+    batch_and_last_key_per_page: Vec<(u64, OwnerKey)>,
 }
 
 impl BalanceScan {
@@ -33,7 +33,12 @@ impl BalanceScan {
                 prefix.to_vec()
             },
         );
-        Self { key_prefix: prefix, now, balances: AssetBalances::new(), scanned_pages: Vec::new() }
+        Self {
+            key_prefix: prefix,
+            current_log_time: now,
+            balances: AssetBalances::new(),
+            batch_and_last_key_per_page: Vec::new(),
+        }
     }
 
     /// Returns the balances accumulated so far.
@@ -46,15 +51,18 @@ impl BalanceScan {
     /// # Errors
     /// The store fails, or a batch was pruned during the scan.
     pub fn scan_next_page(&mut self, state: &LedgerState, limit: usize) -> Result<Option<Head>, StateFault> {
-        let page =
-            state.outputs_with_prefix(&self.key_prefix, self.scanned_pages.last().map(|(_, last)| *last), limit)?;
+        let page = state.outputs_with_prefix(
+            &self.key_prefix,
+            self.batch_and_last_key_per_page.last().map(|(_, last)| *last),
+            limit,
+        )?;
         page.outputs.iter().for_each(|output| self.apply_output_change(output, true));
         if let Some(next) = page.next_cursor {
-            self.scanned_pages.push((page.head.batch, next.0));
+            self.batch_and_last_key_per_page.push((page.head.batch, next.0));
             return Ok(None);
         }
         let mut last_batch_to_apply = page.head.batch;
-        while let Some((read_at, last)) = self.scanned_pages.pop() {
+        while let Some((read_at, last)) = self.batch_and_last_key_per_page.pop() {
             for number in read_at + 1..=last_batch_to_apply {
                 let update = state
                     .batch(number)?
@@ -74,7 +82,7 @@ impl BalanceScan {
     }
 
     fn apply_output_change(&mut self, output: &LiveOutput, is_created: bool) {
-        let value = AssetBalance::from_contract(&output.contract, self.now);
+        let value = AssetBalance::from_contract(&output.contract, self.current_log_time);
         add_to_balance(&mut self.balances, output.contract.asset(), if is_created { value } else { -value });
     }
 }

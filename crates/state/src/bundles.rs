@@ -23,7 +23,7 @@ pub(super) struct BundleEffects {
     batch_effects: BatchEffects,
     policy_effects: PolicyEffects,
     /// For each signing policy change in the batch, whether the party had a pending key recovery before the batch.
-    had_pending_recovery: Vec<bool>,
+    had_pending_recovery_per_policy_change: Vec<bool>,
 }
 
 impl BundleEffects {
@@ -34,11 +34,11 @@ impl BundleEffects {
         context: &BatchContext<'_>,
         decoded: &DecodedBundle,
     ) -> Result<Self, ViewFault> {
-        let (batch, policies) = apply::apply_with_policies(view, before, threads, context, decoded)?;
+        let (batch, policies) = apply::apply_bundle_with_policies(view, before, threads, context, decoded)?;
         let states = policies.records.iter().map(|record| before.policy(&record.signed_change.change.party));
         let had_pending_recovery = states.map(|state| Ok(state?.is_some_and(|state| state.pending.is_some())));
         Ok(Self {
-            had_pending_recovery: had_pending_recovery.collect::<Result<_, ViewFault>>()?,
+            had_pending_recovery_per_policy_change: had_pending_recovery.collect::<Result<_, ViewFault>>()?,
             batch_effects: batch,
             policy_effects: policies,
         })
@@ -61,16 +61,17 @@ impl LedgerState {
                 // bytes.
                 let bundle = bundle::unpack(&certified.bundle, &self.limits).ok();
                 let bundle = Some(BundleDigest::of(bundle.as_deref().unwrap_or(&certified.bundle)));
-                let head = self.write_position(position);
+                let head = self.advance_raft_position(position);
                 return Ok(AppliedEntry { bundle_digest: bundle, result: EntryResult::BundleNotAdmitted(fault), head });
             }
         };
-        let log_time = next_log_time(&self.read_memory().core_metadata, leader_time);
+        let log_time = next_log_time(&self.read_lock_memory_state().core_metadata, leader_time);
         let effects = self.with_direct_view(|view| {
             self.compute_bundle_effects(&view, &view.memory.core_metadata, threads, &admitted_bundle, log_time)
         })?;
         let digest = admitted_bundle.layout().digest();
-        let (result, head) = self.write_memory().apply_bundle_effects(effects, certified.bundle, log_time, &position);
+        let (result, head) =
+            self.write_lock_memory_state().apply_bundle_effects(effects, certified.bundle, log_time, &position);
         Ok(AppliedEntry { bundle_digest: Some(digest), result, head })
     }
 
@@ -107,7 +108,7 @@ impl LedgerState {
             log_time,
             limits: &self.limits,
             validity_ms_max: core.configuration.validity_ms_max(&self.limits),
-            history: &core.history,
+            history: &core.retained_history,
             protocol: core.configuration.protocol,
         }
     }
@@ -127,20 +128,27 @@ pub(super) fn next_log_time(core: &CoreMetadata, leader_time: LogTime) -> LogTim
 impl MemoryState {
     pub(super) fn apply_bundle_effects(
         &mut self,
-        BundleEffects { batch_effects: effects, policy_effects: policies, had_pending_recovery }: BundleEffects,
+        BundleEffects {
+            batch_effects: effects,
+            policy_effects: policies,
+            had_pending_recovery_per_policy_change: had_pending_recovery,
+        }: BundleEffects,
         bundle: Vec<u8>,
         log_time: LogTime,
         position: &Bytes,
     ) -> (EntryResult, Head) {
-        let PolicyEffects { records: changes, refusals } = policies;
-        self.advance_position(position);
+        let PolicyEffects { records: changes, refusals_by_transaction_index: refusals } = policies;
+        self.advance_raft_position(position);
         let Some(first) = effects.records.first() else {
             assert!(
                 effects.created.is_empty() && effects.consumed.is_empty(),
                 "only sequenced transactions change outputs"
             );
-            let result =
-                EntryResult::BundleApplied { results: effects.results, batch: None, policy_refusals: refusals };
+            let result = EntryResult::BundleApplied {
+                transaction_results: effects.results,
+                batch: None,
+                policy_refusals: refusals,
+            };
             return (result, *self.core_metadata.commitments.head());
         };
         assert_eq!(
@@ -150,7 +158,7 @@ impl MemoryState {
         );
         assert_eq!(effects.leaves.len(), effects.records.len(), "every outcome enters the Merkle log");
         let epoch = self.core_metadata.configuration.validators.epoch;
-        self.core_metadata.advance_history(log_time, effects.expired_by);
+        self.core_metadata.advance_retained_history_start(log_time, effects.expired_by);
         self.core_metadata.advance_recovery_clock(log_time);
         for (record, was_pending) in changes.into_iter().zip(had_pending_recovery) {
             self.add_policy_change(record, was_pending);
@@ -170,7 +178,10 @@ impl MemoryState {
         }
         let (record, results) = BatchRecord::of_bundle(head, bundle, effects);
         let batch = self.current_overlay.add_batch(record, tiles);
-        (EntryResult::BundleApplied { results, batch: Some(batch), policy_refusals: refusals }, head)
+        (
+            EntryResult::BundleApplied { transaction_results: results, batch: Some(batch), policy_refusals: refusals },
+            head,
+        )
     }
 }
 

@@ -136,9 +136,9 @@ pub(super) fn decode_unspent_row(id: OutputId, value: &[u8]) -> Option<LiveOutpu
 /// transaction's log position. Finding an output's spender therefore reads at most 256 rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SpentKey {
-    creator_position: Sequence,
+    creator_log_position: Sequence,
     output_index_high_byte: u8,
-    spender_position: Sequence,
+    spender_log_position: Sequence,
 }
 
 const SPENT_PREFIX_BYTES: usize = 8 + 1;
@@ -148,7 +148,7 @@ impl SpentKey {
     /// transactions that created and spent the output. Each block of 256 consecutive indexes shares one key.
     pub(super) const fn new(creator: Sequence, index: u16, spender: Sequence) -> Self {
         let [group, _] = index.to_be_bytes();
-        Self { creator_position: creator, output_index_high_byte: group, spender_position: spender }
+        Self { creator_log_position: creator, output_index_high_byte: group, spender_log_position: spender }
     }
 
     /// Returns the lowest key for outputs of the transaction at `creator`. The keys of later transactions sort after
@@ -162,7 +162,7 @@ impl SpentKey {
     pub(super) fn prefix(&self) -> [u8; SPENT_PREFIX_BYTES] {
         let mut bytes = [self.output_index_high_byte; SPENT_PREFIX_BYTES];
         let (creator, _group) = bytes.split_at_mut(8);
-        creator.copy_from_slice(&self.creator_position.get().to_be_bytes());
+        creator.copy_from_slice(&self.creator_log_position.get().to_be_bytes());
         bytes
     }
 
@@ -170,7 +170,7 @@ impl SpentKey {
         let mut bytes = [0; SPENT_PREFIX_BYTES + 8];
         let (prefix, spender) = bytes.split_at_mut(SPENT_PREFIX_BYTES);
         prefix.copy_from_slice(&self.prefix());
-        spender.copy_from_slice(&self.spender_position.get().to_be_bytes());
+        spender.copy_from_slice(&self.spender_log_position.get().to_be_bytes());
         bytes
     }
 }
@@ -179,7 +179,7 @@ impl SpentKey {
 /// distinguishes it from forged outputs with the same origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct SpentOutputRef {
-    pub(super) index: u16,
+    pub(super) output_index: u16,
     id_prefix: [u8; 8],
 }
 
@@ -187,13 +187,13 @@ const SPENT_OUTPUT_REF_BYTES: usize = 2 + 8;
 
 impl SpentOutputRef {
     pub(super) fn new(index: u16, id: &OutputId) -> Self {
-        Self { index, id_prefix: *id.as_bytes().first_chunk().expect("an id has 32 bytes") }
+        Self { output_index: index, id_prefix: *id.as_bytes().first_chunk().expect("an id has 32 bytes") }
     }
 
     fn encode(self) -> [u8; SPENT_OUTPUT_REF_BYTES] {
         let mut bytes = [0; SPENT_OUTPUT_REF_BYTES];
         let (index, id) = bytes.split_at_mut(2);
-        index.copy_from_slice(&self.index.to_be_bytes());
+        index.copy_from_slice(&self.output_index.to_be_bytes());
         id.copy_from_slice(&self.id_prefix);
         bytes
     }
@@ -218,26 +218,26 @@ pub(super) fn decode_spent_row(value: &[u8], output: SpentOutputRef) -> Option<(
 
 /// Returns the key under which the `Transactions` table records the settlement of `terms`. The key is the terms id,
 /// which never collides with a transaction id.
-pub(super) const fn settlement_key(terms: &TermsId) -> TransactionId {
+pub(super) const fn settlement_row_key(terms: &TermsId) -> TransactionId {
     TransactionId::from_bytes(*terms.as_bytes())
 }
 
 /// Appends a value of the `Transactions` table: log position, batch number and outcome. Storing the outcome lets a node
 /// respond to a resubmitted transaction without reading the batch.
 pub(super) fn append_transaction_row(value: &mut Vec<u8>, sequence: Sequence, batch: u64, outcome: &RecordedOutcome) {
-    value.extend_from_slice(&encode_location(sequence, batch));
+    value.extend_from_slice(&encode_transaction_location(sequence, batch));
     ledger::identifier::append_canonical_bytes(value, outcome);
 }
 
-pub(super) const LOCATION_BYTES: usize = 16;
+pub(super) const TRANSACTION_LOCATION_BYTES: usize = 16;
 
 /// Encodes the log position and batch number that start a value of the `Transactions` table.
-pub(super) fn encode_location(sequence: Sequence, batch: u64) -> [u8; LOCATION_BYTES] {
-    encode_pair(sequence.get(), batch)
+pub(super) fn encode_transaction_location(sequence: Sequence, batch: u64) -> [u8; TRANSACTION_LOCATION_BYTES] {
+    encode_u64_pair(sequence.get(), batch)
 }
 
 pub(super) fn read_transaction_location(value: &[u8]) -> Option<(Sequence, u64)> {
-    read_location(value.first_chunk::<16>()?)
+    decode_log_position_and_batch(value.first_chunk::<16>()?)
 }
 
 pub(super) fn read_outcome(value: &[u8]) -> Option<RecordedOutcome> {
@@ -247,14 +247,14 @@ pub(super) fn read_outcome(value: &[u8]) -> Option<RecordedOutcome> {
 
 /// Encodes a key of the `Heads` table: the log size after a batch, followed by the batch number.
 pub(super) fn head_key(size: Sequence, batch: u64) -> [u8; 16] {
-    encode_pair(size.get(), batch)
+    encode_u64_pair(size.get(), batch)
 }
 
 pub(super) fn read_head_key(key: &[u8]) -> Option<(Sequence, u64)> {
-    read_location(key)
+    decode_log_position_and_batch(key)
 }
 
-fn encode_pair(first: u64, second: u64) -> [u8; 16] {
+fn encode_u64_pair(first: u64, second: u64) -> [u8; 16] {
     let mut bytes = [0; 16];
     let (front, back) = bytes.split_at_mut(8);
     front.copy_from_slice(&first.to_be_bytes());
@@ -262,7 +262,7 @@ fn encode_pair(first: u64, second: u64) -> [u8; 16] {
     bytes
 }
 
-fn read_location(bytes: &[u8]) -> Option<(Sequence, u64)> {
+fn decode_log_position_and_batch(bytes: &[u8]) -> Option<(Sequence, u64)> {
     let (sequence, batch) = bytes.split_first_chunk::<8>()?;
     Some((Sequence::new(u64::from_be_bytes(*sequence)), u64::from_be_bytes(batch.try_into().ok()?)))
 }

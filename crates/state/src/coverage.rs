@@ -36,7 +36,7 @@ pub(super) struct CoverageRow {
     pub(super) last_archived_batch: u64,
     /// The sequence number of the newest attestation that may be pruned. Later attestations are retained even if their
     /// batches are pruned.
-    pub(super) last_prunable_attestation: u64,
+    pub(super) last_prunable_attestation_number: u64,
 }
 
 /// The pruning settings that protocol version 12 adds: whether batches must be archived before they are pruned, and
@@ -57,7 +57,7 @@ pub struct ArchiveConfirmation {
     /// The last batch of the contiguous range that the archive has stored.
     pub last_batch: u64,
     /// The number of the last attestation that the archive has stored.
-    pub last_attestation: u64,
+    pub last_attestation_number: u64,
 }
 
 impl ArchiveConfirmation {
@@ -100,7 +100,7 @@ impl CoreMetadata {
             .collect();
         self.coverage = Some(CoverageRow {
             proved_batches_by_prover: proved_by,
-            last_prunable_attestation: self.attestation_state.attestation_count,
+            last_prunable_attestation_number: self.attestation_state.attestation_count,
             ..CoverageRow::default()
         });
     }
@@ -124,7 +124,7 @@ impl CoreMetadata {
         }
         coverage.proved_batches = coverage.proved_batches.union(&quorum);
         if !waits_for_archive {
-            coverage.last_prunable_attestation = self.attestation_state.attestation_count;
+            coverage.last_prunable_attestation_number = self.attestation_state.attestation_count;
         }
     }
 
@@ -151,8 +151,8 @@ impl CoreMetadata {
     }
 
     /// The number of the last attestation that may be pruned.
-    pub(super) fn last_prunable_attestation(&self) -> u64 {
-        self.coverage.as_ref().map_or(u64::MAX, |coverage| coverage.last_prunable_attestation)
+    pub(super) fn last_prunable_attestation_number(&self) -> u64 {
+        self.coverage.as_ref().map_or(u64::MAX, |coverage| coverage.last_prunable_attestation_number)
     }
 
     fn first_retained_unarchived_batch(&self) -> Option<u64> {
@@ -160,7 +160,7 @@ impl CoreMetadata {
     }
 
     fn would_advance_archive(&self, confirmation: &ArchiveConfirmation) -> bool {
-        let ArchiveConfirmation { first_batch, last_batch, last_attestation } = *confirmation;
+        let ArchiveConfirmation { first_batch, last_batch, last_attestation_number: last_attestation } = *confirmation;
         self.first_retained_unarchived_batch().is_some_and(|next| (first_batch..=last_batch).contains(&next))
             && last_batch <= self.commitments.head().batch
             && last_attestation <= self.attestation_state.attestation_count
@@ -170,7 +170,7 @@ impl CoreMetadata {
 impl LedgerState {
     /// Returns a report of the proved batches, the proof gaps and the archive's progress.
     pub fn coverage(&self) -> ProofCoverage {
-        let core = &self.read_memory().core_metadata;
+        let core = &self.read_lock_memory_state().core_metadata;
         let CoverageRow { proved_batches_by_prover: proved_by, proved_batches: proved, .. } =
             core.coverage.clone().unwrap_or_default();
         let (is_tracked, earliest_evidence_batch) = (core.coverage.is_some(), core.evidence_pruning_boundary().batch);
@@ -184,23 +184,24 @@ impl LedgerState {
             proof_gaps: batches_due_for_proof.difference(&proved).difference(&acknowledged_gaps),
             proved_batches: proved,
             acknowledged_gaps,
-            batches_by_prover: proved_by,
-            earliest_evidence_batch,
-            incarnation: core.registry.as_ref().map(|it| it.incarnation.as_bytes().to_vec()).unwrap_or_default(),
-            incarnation_first_batch: core.registry.as_ref().map_or(0, |registry| registry.first_batch),
+            proved_batches_by_prover: proved_by,
+            earliest_batch_with_evidence: earliest_evidence_batch,
+            incarnation: core.disk_registry.as_ref().map(|it| it.incarnation.as_bytes().to_vec()).unwrap_or_default(),
+            incarnation_first_batch: core.disk_registry.as_ref().map_or(0, |registry| registry.first_batch),
             last_archived_batch: core.pruning_limit_from_archive(),
         }
     }
 
     /// The number of unarchived batches that are retained beyond the retention period.
     pub fn batch_count_held_for_archive(&self) -> u64 {
-        let core = &self.read_memory().core_metadata;
-        core.first_retained_unarchived_batch().map_or(0, |first| core.history.beginning().batch.saturating_sub(first))
+        let core = &self.read_lock_memory_state().core_metadata;
+        core.first_retained_unarchived_batch()
+            .map_or(0, |first| core.retained_history.beginning().batch.saturating_sub(first))
     }
 
     /// Returns the oldest retained batch that cannot be pruned until it has been archived, if any.
     pub fn oldest_unarchived_batch(&self) -> Option<u64> {
-        let core = &self.read_memory().core_metadata;
+        let core = &self.read_lock_memory_state().core_metadata;
         core.first_retained_unarchived_batch().filter(|batch| *batch <= core.commitments.head().batch)
     }
 
@@ -208,7 +209,7 @@ impl LedgerState {
     /// archive, and the confirmed range includes the oldest retained batch that is not yet archived.
     #[must_use]
     pub fn would_advance_archive(&self, confirmation: &ArchiveConfirmation) -> bool {
-        self.read_memory().core_metadata.would_advance_archive(confirmation)
+        self.read_lock_memory_state().core_metadata.would_advance_archive(confirmation)
     }
 
     pub(super) fn apply_archive_confirmation(
@@ -216,14 +217,15 @@ impl LedgerState {
         confirmation: &ArchiveConfirmation,
         position: &Bytes,
     ) -> AppliedEntry {
-        let mut memory = self.write_memory();
-        memory.advance_position(position);
+        let mut memory = self.write_lock_memory_state();
+        memory.advance_raft_position(position);
         let core = &mut memory.core_metadata;
         if core.would_advance_archive(confirmation)
             && let Some(coverage) = &mut core.coverage
         {
             coverage.last_archived_batch = confirmation.last_batch;
-            coverage.last_prunable_attestation = coverage.last_prunable_attestation.max(confirmation.last_attestation);
+            coverage.last_prunable_attestation_number =
+                coverage.last_prunable_attestation_number.max(confirmation.last_attestation_number);
             core.advance_evidence_boundary();
         }
         AppliedEntry { bundle_digest: None, result: EntryResult::NothingToReport, head: *core.commitments.head() }

@@ -24,7 +24,7 @@ use super::{CoreMetadata, LedgerState};
 
 /// The maximum number of pruning operations that can be postponed until their batches are proved or archived. This is
 /// enough for eight retention periods. In a longer outage, adjacent operations are merged.
-const DEFERRED_PRUNING_STEPS_MAX: usize = 256;
+const DEFERRED_PRUNING_BOUNDARIES_MAX: usize = 256;
 
 /// Tracks which old batches must be retained because provers still need them. It records the first retained batch, and
 /// the unproved ranges and grace periods that delay pruning.
@@ -33,18 +33,18 @@ pub(super) struct EvidenceRetention {
     pruning_boundary: FirstRetainedBatch,
     /// The pruning operations that are postponed until their batches are proved or archived, oldest first. Each entry
     /// is the batch at which pruning became due, and the first batch to retain afterwards.
-    deferred_pruning_steps: VecDeque<(u64, FirstRetainedBatch)>,
+    deferred_pruning_boundaries: VecDeque<(u64, FirstRetainedBatch)>,
     /// Inclusive batch ranges that are retained for one extra retention period. A range ends at the batch that was
     /// newest when the range was added, and is pruned only as a whole.
-    grace_period_ranges: Vec<(u64, u64)>,
+    batch_ranges_in_grace_period: Vec<(u64, u64)>,
     /// The first batch that each prover has attested.
-    first_batch_by_prover: BTreeMap<Party, u64>,
+    first_attested_batch_by_prover: BTreeMap<Party, u64>,
     /// The ranges of batches that still need proofs, keyed by the prover that failed to prove each range. Removing the
     /// prover does not remove its entry.
     gaps_by_prover: BTreeMap<Party, ProofGap>,
     /// The last batch at which any prover was configured. It is `u64::MAX` while a prover is configured, and 0 if no
     /// prover has ever been configured.
-    last_batch_with_provers: u64,
+    last_batch_with_configured_provers: u64,
 }
 
 /// A range of retained batches that one prover failed to prove, and that too few other provers have proved.
@@ -65,12 +65,12 @@ pub struct ProofGap {
 
 impl EvidenceRetention {
     /// Checks that the pruning boundaries are in ascending order: first the current boundary for prover data, then the
-    /// postponed boundaries, and last the start of the retained history (`history`).
-    pub(super) fn is_consistent_with(&self, history: FirstRetainedBatch) -> bool {
+    /// postponed boundaries, and last the start of the retained history (`history_start`).
+    pub(super) fn has_ordered_pruning_boundaries(&self, history_start: FirstRetainedBatch) -> bool {
         [self.pruning_boundary]
             .into_iter()
-            .chain(self.deferred_pruning_steps.iter().map(|(_, step)| *step))
-            .chain([history])
+            .chain(self.deferred_pruning_boundaries.iter().map(|(_, step)| *step))
+            .chain([history_start])
             .is_sorted()
     }
 
@@ -78,7 +78,7 @@ impl EvidenceRetention {
     /// prover.
     pub(super) fn proved_ranges(&self, provers: &BTreeMap<Party, ProverProgress>) -> BTreeMap<Party, BatchSet> {
         let range = |(key, first): (&Party, &u64)| Some((*key, (*first..=provers.get(key)?.last_proved_batch).into()));
-        self.first_batch_by_prover.iter().filter_map(range).collect()
+        self.first_attested_batch_by_prover.iter().filter_map(range).collect()
     }
 
     /// Shrinks each range of unproved batches by dropping its leading batches that are now in `proved`, and removes the
@@ -89,7 +89,7 @@ impl EvidenceRetention {
             let is_open = gap.first_batch <= gap.last_batch;
             if !is_open && gap.is_first_gap_of_prover {
                 // Extend retention after the proof gap closes, to give auditors time to replay the disputed batch.
-                self.grace_period_ranges.push((self.pruning_boundary.batch, newest_batch));
+                self.batch_ranges_in_grace_period.push((self.pruning_boundary.batch, newest_batch));
             }
             is_open
         });
@@ -97,20 +97,20 @@ impl EvidenceRetention {
 
     /// Returns how far the batches retained for provers may be pruned, given that all batches up to `reached_batch` are
     /// proved and archived.
-    fn furthest_allowed_boundary(&self, reached_batch: u64) -> Option<FirstRetainedBatch> {
-        let due_steps = self.deferred_pruning_steps.iter().rev().filter(|(batch, _)| *batch <= reached_batch);
+    fn latest_allowed_pruning_boundary(&self, reached_batch: u64) -> Option<FirstRetainedBatch> {
+        let due_steps = self.deferred_pruning_boundaries.iter().rev().filter(|(batch, _)| *batch <= reached_batch);
         due_steps.map(|(_, step)| *step).find(|step| {
-            !self.grace_period_ranges.iter().any(|(first, last)| *first < step.batch && step.batch <= *last)
+            !self.batch_ranges_in_grace_period.iter().any(|(first, last)| *first < step.batch && step.batch <= *last)
         })
     }
 
     /// Moves the start of the batches retained for provers forward to `boundary`. Also removes the pruned batches from
     /// the unproved ranges, because they can no longer be proved.
-    fn advance_boundary(&mut self, boundary: FirstRetainedBatch) {
+    fn advance_pruning_boundary(&mut self, boundary: FirstRetainedBatch) {
         assert!(boundary >= self.pruning_boundary, "pruned evidence does not come back");
         self.pruning_boundary = boundary;
-        self.deferred_pruning_steps.retain(|(_, step)| *step > boundary);
-        self.grace_period_ranges.retain(|(first, _)| *first >= boundary.batch);
+        self.deferred_pruning_boundaries.retain(|(_, step)| *step > boundary);
+        self.batch_ranges_in_grace_period.retain(|(first, _)| *first >= boundary.batch);
         self.gaps_by_prover.retain(|_, gap| {
             gap.first_batch = gap.first_batch.max(self.pruning_boundary.batch);
             gap.first_batch <= gap.last_batch
@@ -121,7 +121,9 @@ impl EvidenceRetention {
 impl CoreMetadata {
     /// Returns the oldest batch that is still stored for provers. It may be older than the retained history.
     pub(super) fn evidence_pruning_boundary(&self) -> FirstRetainedBatch {
-        self.evidence_retention.as_ref().map_or(self.history.beginning().into(), |evidence| evidence.pruning_boundary)
+        self.evidence_retention
+            .as_ref()
+            .map_or(self.retained_history.beginning().into(), |evidence| evidence.pruning_boundary)
     }
 
     pub(super) fn proof_gaps(&self) -> impl Iterator<Item = (Party, ProofGap)> {
@@ -148,30 +150,30 @@ impl CoreMetadata {
         };
         self.evidence_retention = Some(EvidenceRetention {
             pruning_boundary: boundary,
-            deferred_pruning_steps: VecDeque::new(),
-            grace_period_ranges: Vec::new(),
-            first_batch_by_prover: provers
+            deferred_pruning_boundaries: VecDeque::new(),
+            batch_ranges_in_grace_period: Vec::new(),
+            first_attested_batch_by_prover: provers
                 .iter()
-                .map(|(key, progress)| (*key, progress.first_batch_upper_bound()))
+                .map(|(key, progress)| (*key, progress.estimate_first_attested_batch()))
                 .collect(),
             gaps_by_prover: provers.iter().filter_map(gap).collect(),
-            last_batch_with_provers: 0,
+            last_batch_with_configured_provers: 0,
         });
     }
 
     /// Records that the start of the retained history advanced at `batch`. The older batches are deleted later, once
     /// neither the provers nor the archive need them.
     pub(super) fn defer_pruning(&mut self, batch: u64) {
-        let Some(EvidenceRetention { deferred_pruning_steps: deferred_steps, .. }) = &mut self.evidence_retention
+        let Some(EvidenceRetention { deferred_pruning_boundaries: deferred_steps, .. }) = &mut self.evidence_retention
         else {
             return;
         };
-        if deferred_steps.len() >= DEFERRED_PRUNING_STEPS_MAX {
+        if deferred_steps.len() >= DEFERRED_PRUNING_BOUNDARIES_MAX {
             // Drop every second pruning step to bound the queue. This is safe, because skipping a step only retains
             // evidence for longer.
             *deferred_steps = deferred_steps.iter().copied().step_by(2).collect();
         }
-        deferred_steps.push_back((batch, self.history.beginning().into()));
+        deferred_steps.push_back((batch, self.retained_history.beginning().into()));
         self.advance_evidence_boundary();
     }
 
@@ -185,11 +187,11 @@ impl CoreMetadata {
         }
         if let Some(evidence) = &mut self.evidence_retention {
             let before = self.attestation_state.progress_by_prover.get(&prover);
-            evidence.first_batch_by_prover.entry(prover).or_insert(first_batch);
+            evidence.first_attested_batch_by_prover.entry(prover).or_insert(first_batch);
             if before.is_none() && first_batch >= evidence.pruning_boundary.batch {
                 // Extend the retention of a new prover's backlog, because the prover may attest all of those batches
                 // before it writes its first checkpoint.
-                evidence.grace_period_ranges.push((first_batch, self.commitments.head().batch));
+                evidence.batch_ranges_in_grace_period.push((first_batch, self.commitments.head().batch));
             }
             if !is_proof && last_batch >= evidence.pruning_boundary.batch {
                 let is_first = before.is_none_or(|before| before.first_unproved_batch().is_none());
@@ -200,7 +202,7 @@ impl CoreMetadata {
                 gap.is_refuted |= admitted.raised_alarm.is_some();
             }
         }
-        self.attestation_state.record(admitted);
+        self.attestation_state.record_attestation(admitted);
         self.advance_evidence_boundary();
     }
 
@@ -221,21 +223,22 @@ impl CoreMetadata {
             evidence.close_gaps(&proved_batches, newest_batch);
             // Use `newest_batch + 1`, because a configuration change that removes the last prover takes effect before
             // its own batch is added.
-            let last_batch_if_provers_removed = evidence.last_batch_with_provers.min(newest_batch + 1);
-            evidence.last_batch_with_provers =
+            let last_batch_if_provers_removed = evidence.last_batch_with_configured_provers.min(newest_batch + 1);
+            evidence.last_batch_with_configured_provers =
                 if provers.keys.is_empty() { last_batch_if_provers_removed } else { u64::MAX };
         }
         let pruning_limit_batch = self
             .pruning_waits_for_provers()
-            .then(|| self.attested_batch())
+            .then(|| self.attested_through_batch())
             .into_iter()
             .chain(self.pruning_limit_from_archive())
             .min();
         let Some(evidence) = &mut self.evidence_retention else { return };
-        let next = pruning_limit_batch
-            .map_or(Some(self.history.beginning().into()), |batch| evidence.furthest_allowed_boundary(batch));
+        let next = pruning_limit_batch.map_or(Some(self.retained_history.beginning().into()), |batch| {
+            evidence.latest_allowed_pruning_boundary(batch)
+        });
         if let Some(next) = next {
-            evidence.advance_boundary(next);
+            evidence.advance_pruning_boundary(next);
         }
     }
 
@@ -245,7 +248,7 @@ impl CoreMetadata {
         let had_provers = self
             .evidence_retention
             .as_ref()
-            .is_some_and(|it| it.last_batch_with_provers >= self.history.beginning().batch);
+            .is_some_and(|it| it.last_batch_with_configured_provers >= self.retained_history.beginning().batch);
         (had_provers || self.expects_proofs())
             && !self.may_prune_unattested_batches
             && !is_injected(InjectedBug::UnattestedBatchesPruned)
@@ -258,26 +261,26 @@ impl CoreMetadata {
     }
 
     fn first_retained_unattested_batch(&self) -> u64 {
-        (self.attested_batch() + 1).max(self.evidence_pruning_boundary().batch)
+        (self.attested_through_batch() + 1).max(self.evidence_pruning_boundary().batch)
     }
 }
 
 impl LedgerState {
     /// The first batch whose record and attestations are retained. It is never after [`Self::earliest_batch`].
     pub fn earliest_evidence_batch(&self) -> u64 {
-        self.read_memory().core_metadata.evidence_pruning_boundary().batch
+        self.read_lock_memory_state().core_metadata.evidence_pruning_boundary().batch
     }
 
     /// Whether the operator or the governors have allowed pruning of unattested batches.
     pub fn may_prune_unattested_batches(&self) -> bool {
-        self.read_memory().core_metadata.may_prune_unattested_batches
+        self.read_lock_memory_state().core_metadata.may_prune_unattested_batches
     }
 
     /// The number of unattested batches that are retained beyond the retention period.
     pub fn batch_count_held_for_provers(&self) -> u64 {
-        let core = &self.read_memory().core_metadata;
+        let core = &self.read_lock_memory_state().core_metadata;
         if core.pruning_waits_for_provers() {
-            core.history.beginning().batch.saturating_sub(core.first_retained_unattested_batch())
+            core.retained_history.beginning().batch.saturating_sub(core.first_retained_unattested_batch())
         } else {
             0
         }
@@ -285,7 +288,7 @@ impl LedgerState {
 
     /// The oldest retained batch that is waiting for proofs.
     pub fn oldest_unattested_batch(&self) -> Option<u64> {
-        let core = &self.read_memory().core_metadata;
+        let core = &self.read_lock_memory_state().core_metadata;
         Some(core.first_batch_needing_proof(core.first_retained_unattested_batch()))
             .filter(|batch| core.expects_proofs() && *batch <= core.commitments.head().batch)
     }

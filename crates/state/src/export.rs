@@ -80,7 +80,7 @@ struct ChunkStart {
 #[derive(Debug, Default)]
 struct ExportProgress {
     /// Whether the rows have been rewritten into the canonical form that is identical on every replica.
-    is_normalized: bool,
+    has_canonical_rows: bool,
     /// A stack of the tables that remain to be hashed, each with the key at which its next chunk starts.
     pending_chunks: Vec<ChunkStart>,
     hashed_chunks: Vec<(ChunkStart, ChunkEntry)>,
@@ -105,10 +105,10 @@ impl StateExport {
         let evidence_tables =
             core.evidence_retention.iter().flat_map(|_| prune::EVIDENCE_TABLES).map(|table| (StatePart::Proofs, table));
         let pending = starts.chain(evidence_tables).rev().map(|(part, table)| {
-            let first_retained_batch = if part.has_prover_evidence_in(table) {
+            let first_retained_batch = if part.has_prover_evidence_in_table(table) {
                 core.evidence_pruning_boundary()
             } else {
-                core.history.beginning().into()
+                core.retained_history.beginning().into()
             };
             ChunkStart { part, table, key: parts::first_retained_key(first_retained_batch, table) }
         });
@@ -118,8 +118,8 @@ impl StateExport {
 
     /// Returns the position of the last log entry included in the export, as the opaque bytes that were supplied when
     /// the entry was applied.
-    pub fn position(&self) -> Option<Bytes> {
-        self.core_metadata.position.clone().map(Bytes::from)
+    pub fn applied_raft_position(&self) -> Option<Bytes> {
+        self.core_metadata.applied_raft_position.clone().map(Bytes::from)
     }
 
     /// Returns the ledger head of the exported state.
@@ -128,10 +128,10 @@ impl StateExport {
     }
 
     /// Performs the next step of computing [`Self::hashes`]. Returns the number of bytes hashed in this step.
-    pub fn advance_hashing(&self) -> Result<u64, StateFault> {
+    pub fn advance_chunk_hashing(&self) -> Result<u64, StateFault> {
         let mut progress = self.progress.lock();
-        if !progress.is_normalized {
-            progress.is_normalized = self.advance_normalization()?;
+        if !progress.has_canonical_rows {
+            progress.has_canonical_rows = self.canonicalise_next_rows()?;
             return Ok(0);
         }
         let Some(start) = progress.pending_chunks.last().cloned() else {
@@ -150,13 +150,13 @@ impl StateExport {
         Ok(entry.length)
     }
 
-    /// Returns the hash of every section of the exported state, or `None` until [`Self::advance_hashing`] has finished
-    /// hashing.
+    /// Returns the hash of every section of the exported state, or `None` until [`Self::advance_chunk_hashing`] has
+    /// finished hashing.
     pub fn hashes(&self) -> Option<StateHashes> {
         StatePart::ALL.into_iter().map(|part| Some((part, hash_state_part(part, &self.chunks(part)?)))).collect()
     }
 
-    /// Returns the chunk list of `part`, or `None` until [`Self::advance_hashing`] has finished hashing.
+    /// Returns the chunk list of `part`, or `None` until [`Self::advance_chunk_hashing`] has finished hashing.
     #[must_use]
     pub fn chunks(&self, part: StatePart) -> Option<ChunkList> {
         Some(self.chunks.get()?.iter().filter(|(start, _)| start.part == part).map(|(_, entry)| *entry).collect())
@@ -177,14 +177,14 @@ impl StateExport {
     ///
     /// Each step copies the payment references of some pruned batches into their own rows. The last step also moves the
     /// log position and the provers' progress into separate rows.
-    fn advance_normalization(&self) -> Result<bool, StateFault> {
+    fn canonicalise_next_rows(&self) -> Result<bool, StateFault> {
         let get = |table, key: &[u8]| parts::get_row(&*self.tables, table, key);
         let claimed_at = |terms: &TermsId| {
             let row = get(Table::Transactions, terms.as_bytes())?;
             Ok(row.and_then(|row| codec::read_transaction_location(&row)).map(|(position, _)| position))
         };
         let (references_start, history_start) =
-            (self.core_metadata.references_retained_from(), self.core_metadata.history.beginning());
+            (self.core_metadata.reference_retention_start(), self.core_metadata.retained_history.beginning());
         let mut retained_references =
             RetainedReferences::resume_from(get(Table::Meta, FIRST_RETAINED_BATCH_KEY)?.as_deref(), references_start)?;
         let mut bytes = 0;
@@ -208,14 +208,22 @@ impl StateExport {
             if is_last {
                 let mut row = Vec::new();
                 CoreMetadata {
-                    position: None,
+                    applied_raft_position: None,
                     attestation_state: AttestationState::default(),
                     ..self.core_metadata.clone()
                 }
                 .encode_into(&mut row);
                 changes.put(Table::Meta, tables::CORE_METADATA_KEY, &row);
-                changes.put(Table::Meta, parts::POSITION_KEY, &canonical_bytes(&self.core_metadata.position));
-                changes.put(Table::Meta, parts::PROOFS_KEY, &canonical_bytes(&self.core_metadata.attestation_state));
+                changes.put(
+                    Table::Meta,
+                    parts::RAFT_POSITION_ROW_KEY,
+                    &canonical_bytes(&self.core_metadata.applied_raft_position),
+                );
+                changes.put(
+                    Table::Meta,
+                    parts::ATTESTATION_STATE_ROW_KEY,
+                    &canonical_bytes(&self.core_metadata.attestation_state),
+                );
             }
         })?;
         Ok(is_last)
@@ -226,8 +234,8 @@ impl StateExport {
         let mut chunk = RowChunk { table: table.name().to_owned(), rows: Vec::new() };
         let (mut next, mut bytes, mut scanned_bytes) = (Some(key.clone()), 0, 0);
         let evidence_end = part
-            .has_prover_evidence_in(*table)
-            .then(|| parts::first_retained_key(self.core_metadata.history.beginning().into(), *table));
+            .has_prover_evidence_in_table(*table)
+            .then(|| parts::first_retained_key(self.core_metadata.retained_history.beginning().into(), *table));
         while let Some(from) = next.take_if(|_| bytes < CHUNK_BYTES) {
             let rows = self.tables.scan(*table, &[], &from, page)?;
             let mut last_key = None;

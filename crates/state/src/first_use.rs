@@ -23,11 +23,11 @@ use ledger::{AssetType, Head, Limits, OutputId, Sequence};
 use storage::{KvChanges, KvStore, Table, WriteOptions};
 
 use super::query::StoreReader;
-use super::tables::{self, View};
+use super::tables::{self, StateView};
 use super::{CoreMetadata, StateFault, codec, proposals};
 
 const FIRST_USE_PREFIX: &[u8] = b"used";
-const INDEXED_HEAD_KEY: &[u8] = b"uses-reflected";
+const LAST_INDEXED_HEAD_ROW_KEY: &[u8] = b"uses-reflected";
 const UNINDEXED_RANGE_KEY: &[u8] = b"uses-gap";
 
 /// The earliest log position at which each asset occurs in a set of outputs.
@@ -46,7 +46,7 @@ impl AssetFirstUses {
     }
 
     /// Returns the rows to write, omitting assets for which the store already has the same or an earlier log position.
-    pub(super) fn new_rows(&self, kv: &dyn KvStore) -> Result<FirstUseRows, StateFault> {
+    pub(super) fn rows_to_write(&self, kv: &dyn KvStore) -> Result<FirstUseRows, StateFault> {
         let mut rows = BTreeMap::from_iter(self.0.iter().map(|(asset, first)| (first_use_key(asset), *first)));
         let keys: Vec<Vec<u8>> = rows.keys().cloned().collect();
         let stored = kv.get_many(Table::Meta, &keys.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
@@ -70,7 +70,7 @@ impl FirstUseRows {
         for (key, first) in &self.0 {
             changes.put(Table::Meta, key, &canonical_bytes(first));
         }
-        changes.put(Table::Meta, INDEXED_HEAD_KEY, &canonical_bytes(&(head.batch, head.size)));
+        changes.put(Table::Meta, LAST_INDEXED_HEAD_ROW_KEY, &canonical_bytes(&(head.batch, head.size)));
     }
 }
 
@@ -80,7 +80,7 @@ fn first_use_key(asset: &AssetType) -> Vec<u8> {
 
 /// Returns whether a key of the `Meta` table belongs to the index that records when each asset was first used.
 pub(super) fn is_index_key(key: &[u8]) -> bool {
-    key.starts_with(FIRST_USE_PREFIX) || key == INDEXED_HEAD_KEY || key == UNINDEXED_RANGE_KEY
+    key.starts_with(FIRST_USE_PREFIX) || key == LAST_INDEXED_HEAD_ROW_KEY || key == UNINDEXED_RANGE_KEY
 }
 
 fn decode<T: BorshDeserialize>(row: &[u8]) -> Result<T, StateFault> {
@@ -100,9 +100,9 @@ pub(super) fn unindexed_range(store: StoreReader<'_>) -> Result<Option<Range<Seq
 /// Updates the index of when each asset was first used, by scanning the batches that it does not cover yet. `core` must
 /// be the ledger metadata that is stored in `kv`.
 pub(super) fn update_index(kv: &dyn KvStore, core: &CoreMetadata, limits: &Limits) -> Result<(), StateFault> {
-    let (head, beginning) = (core.commitments.head(), core.history.beginning());
+    let (head, beginning) = (core.commitments.head(), core.retained_history.beginning());
     let (indexed_batch, size): (u64, Sequence) =
-        read_index_row(StoreReader::direct(kv), INDEXED_HEAD_KEY)?.unwrap_or_default();
+        read_index_row(StoreReader::direct(kv), LAST_INDEXED_HEAD_ROW_KEY)?.unwrap_or_default();
     if indexed_batch == head.batch {
         return Ok(());
     }
@@ -124,7 +124,7 @@ pub(super) fn update_index(kv: &dyn KvStore, core: &CoreMetadata, limits: &Limit
             Ok(())
         })?;
     }
-    let rows = uses.new_rows(kv)?;
+    let rows = uses.rows_to_write(kv)?;
     kv.write(WriteOptions::default(), &|changes| {
         rows.write_to(head, changes);
         widened_gap.iter().for_each(|gap| changes.put(Table::Meta, UNINDEXED_RANGE_KEY, &canonical_bytes(gap)));
@@ -132,8 +132,8 @@ pub(super) fn update_index(kv: &dyn KvStore, core: &CoreMetadata, limits: &Limit
     Ok(kv.sync()?)
 }
 
-impl View<'_> {
-    pub(super) fn first_use_position(&self, asset: &AssetType) -> Result<Option<Sequence>, StateFault> {
+impl StateView<'_> {
+    pub(super) fn first_use_log_position(&self, asset: &AssetType) -> Result<Option<Sequence>, StateFault> {
         let recent = self.overlays().filter_map(|overlay| overlay.asset_first_uses.0.get(asset).copied());
         Ok(recent.chain(read_index_row::<Sequence>(self.store, &first_use_key(asset))?).min())
     }

@@ -68,7 +68,7 @@ impl CoreMetadata {
     }
 
     fn incarnation(&self) -> [u8; 16] {
-        self.registry.as_ref().map(|registry| *registry.incarnation.as_bytes()).unwrap_or_default()
+        self.disk_registry.as_ref().map(|registry| *registry.incarnation.as_bytes()).unwrap_or_default()
     }
 
     /// Returns whether the ledger was restored from a backup and its governors have not yet approved the restore.
@@ -103,7 +103,7 @@ impl CoreMetadata {
             if self.governance.is_none() {
                 status.settings.incarnation = after.incarnation;
             }
-        } else if self.registry.is_none() && self.configuration.protocol >= Protocol::GOVERNORS {
+        } else if self.disk_registry.is_none() && self.configuration.protocol >= Protocol::GOVERNORS {
             return Err(ChangeFault::OtherIncarnation);
         }
         signed.change.check_binding(&status)?;
@@ -179,7 +179,7 @@ impl CoreMetadata {
             },
         }
         let gaps = &coverage.acknowledged_gaps;
-        if gaps.last() >= Some(self.history.beginning().batch) || gaps.ranges().len() > ACKNOWLEDGED_GAPS_MAX {
+        if gaps.last() >= Some(self.retained_history.beginning().batch) || gaps.ranges().len() > ACKNOWLEDGED_GAPS_MAX {
             return None;
         }
         next.validators.epoch = self.configuration.validators.epoch.checked_add(1)?;
@@ -209,7 +209,7 @@ impl CoreMetadata {
         }
         if next.protocol >= Protocol::REFERENCES {
             let batch = self.commitments.head().batch + 1;
-            self.reference_retention.get_or_insert_with(|| ReferenceMemory::of(&self.history, batch));
+            self.reference_retention.get_or_insert_with(|| ReferenceMemory::of(&self.retained_history, batch));
         }
         (self.configuration, self.is_private, self.may_prune_unattested_batches) =
             (next, is_private, prunes_unattested);
@@ -234,28 +234,28 @@ impl LedgerState {
     /// ledger without governors.
     #[must_use]
     pub fn governance_status(&self, voters: impl IntoIterator<Item = u64>) -> GovernanceStatus {
-        self.read_memory().core_metadata.governance_status(voters)
+        self.read_lock_memory_state().core_metadata.governance_status(voters)
     }
 
     /// The settings that the governors have signed last; `None` on a ledger without governors.
     pub fn governed_settings(&self) -> Option<GovernedSettings> {
-        self.read_memory().core_metadata.governance.as_ref().map(|governance| governance.settings.clone())
+        self.read_lock_memory_state().core_metadata.governance.as_ref().map(|governance| governance.settings.clone())
     }
 
     /// Whether the ledger is private, so that each party can read only its own data.
     pub fn is_private(&self) -> bool {
-        self.read_memory().core_metadata.is_private
+        self.read_lock_memory_state().core_metadata.is_private
     }
 
     /// Returns whether the ledger is waiting for its governors to approve a restore. No transaction is applied until
     /// they do.
     pub fn awaits_restore_approval(&self) -> bool {
-        self.read_memory().core_metadata.awaits_restore_approval()
+        self.read_lock_memory_state().core_metadata.awaits_restore_approval()
     }
 
     /// Checks that a signed change would take effect now.
     pub fn check_change(&self, signed: &SignedChange) -> Result<(), ChangeFault> {
-        self.read_memory().core_metadata.check_signed_change(signed, ChangeSource::RaftLog)
+        self.read_lock_memory_state().core_metadata.check_signed_change(signed, ChangeSource::RaftLog)
     }
 
     /// Returns up to `count` signed changes in order, starting at number `first`. Changes are numbered from 1.
@@ -265,7 +265,7 @@ impl LedgerState {
                 view.memory.core_metadata.governance.as_ref().map_or(0, |governance| governance.change_count);
             let read = |number| match view.overlays().find_map(|overlay| overlay.signed_changes.get(&number)) {
                 Some(signed) => Ok(signed.clone()),
-                None => view.store.load(ReadKey::Derived("signed change", signed_change_key(number)), move |kv| {
+                None => view.store.load(ReadKey::DerivedValue("signed change", signed_change_key(number)), move |kv| {
                     let row = kv.get(Table::Meta, &signed_change_key(number))?;
                     row.and_then(|row| SignedChange::try_from_slice(&row).ok())
                         .ok_or(StateFault::UnreadableRow("meta/change"))

@@ -84,12 +84,12 @@ impl LedgerState {
 
     /// Returns the first retained batch. Earlier batches were pruned.
     pub fn earliest_batch(&self) -> u64 {
-        self.read_memory().core_metadata.history.beginning().batch
+        self.read_lock_memory_state().core_metadata.retained_history.beginning().batch
     }
 
     /// Returns the log time by which all pruned transactions had expired, or zero if nothing was pruned.
-    pub fn pruned_until_time(&self) -> LogTime {
-        self.read_memory().core_metadata.history.beginning().expired_by
+    pub fn pruned_transaction_expiry_max(&self) -> LogTime {
+        self.read_lock_memory_state().core_metadata.retained_history.beginning().expired_by
     }
 
     /// The batch of a sequenced transaction, and its position among that batch's records.
@@ -102,14 +102,16 @@ impl LedgerState {
 
     /// Returns the terms with this id and the transaction that settled them, if that transaction is in the retained
     /// history.
-    pub fn settlement(&self, terms: &TermsId) -> Result<Option<(Terms, TransactionId)>, StateFault> {
-        let Some((batch, position)) = self.locate_transaction(&codec::settlement_key(terms))? else { return Ok(None) };
+    pub fn find_settled_terms(&self, terms: &TermsId) -> Result<Option<(Terms, TransactionId)>, StateFault> {
+        let Some((batch, position)) = self.locate_transaction(&codec::settlement_row_key(terms))? else {
+            return Ok(None);
+        };
         let decoded_transaction = self.decode_transaction(&batch, position)?;
         let settled_by = decoded_transaction.id();
         // Check that the id belongs to settlement terms. The `Transactions` table also indexes transactions and their
         // notes (references and asset descriptions) by id.
         let is_note = decoded_transaction.transaction().body.notes.iter().any(|note| note.id().index_key() == *terms);
-        if settled_by == codec::settlement_key(terms) || is_note {
+        if settled_by == codec::settlement_row_key(terms) || is_note {
             return Ok(None);
         }
         let transaction_terms = match decoded_transaction.into_transaction().body.intent {
@@ -150,12 +152,12 @@ impl LedgerState {
     }
 
     /// The changes that a batch made to the unspent set.
-    pub fn batch_update(&self, number: u64) -> Result<Option<BatchUpdate>, StateFault> {
-        self.batch(number)?.map(|batch| self.batch_update_from_record(&batch)).transpose()
+    pub fn batch_output_changes(&self, number: u64) -> Result<Option<BatchUpdate>, StateFault> {
+        self.batch(number)?.map(|batch| self.output_changes_from_batch_record(&batch)).transpose()
     }
 
     /// Returns the changes to the unspent set made by a batch whose record is already loaded.
-    pub fn batch_update_from_record(&self, batch: &BatchRecord) -> Result<BatchUpdate, StateFault> {
+    pub fn output_changes_from_batch_record(&self, batch: &BatchRecord) -> Result<BatchUpdate, StateFault> {
         let mut update = batch.update(&self.limits)?;
         // Look up the terms of each refunded allocation in the transaction that created it, because a refund
         // transaction does not contain the terms.
@@ -163,7 +165,7 @@ impl LedgerState {
         let outputs_without_terms = outputs_without_terms.filter(|output| !update.revealed.contains_key(&output.id));
         let outputs_with_terms = find_allocation_terms(
             outputs_without_terms,
-            |position| self.query(|view| view.batch_at(position)),
+            |position| self.query(|view| view.batch_containing(position)),
             &self.limits,
         )?;
         update.revealed.extend(outputs_with_terms.into_iter().map(|(output, terms)| (output.id, terms.parties())));
@@ -172,7 +174,7 @@ impl LedgerState {
         if self.is_private() {
             for (output, _) in &update.consumed {
                 if !update.revealed.contains_key(&output.id)
-                    && let Some(parties) = self.query(|view| view.retained_proposal_parties(output, &self.limits))?
+                    && let Some(parties) = self.query(|view| view.trade_parties_for_allocation(output, &self.limits))?
                 {
                     update.revealed.insert(output.id, parties);
                 }
@@ -214,7 +216,7 @@ impl LedgerState {
         limit: usize,
     ) -> Result<HoldingsPage, StateFault> {
         self.query(|view| {
-            let mut keys = view.owner_keys(prefix, after, limit + 1)?;
+            let mut keys = view.scan_owner_index(prefix, after, limit + 1)?;
             let more = keys.len() > limit;
             keys.truncate(limit);
             let next = keys.last().filter(|_| more).copied().map(HoldingsCursor);
@@ -269,7 +271,7 @@ impl LedgerState {
                 view.memory.core_metadata.evidence_pruning_boundary().sequence.get() >> TILE_HEIGHT,
             );
             let root = |subtree: &Subtree| {
-                let is_retained = subtree.leaves().is_some_and(|leaves| {
+                let is_retained = subtree.leaf_range().is_some_and(|leaves| {
                     leaves.end <= log.size()
                         && (subtree.height >= TILE_HEIGHT || leaves.start >> TILE_HEIGHT >= first_tile)
                 });
@@ -296,7 +298,7 @@ fn convert_merkle_log_fault(fault: LogFault<StateFault>) -> StateFault {
         LogFault::Source(fault) => fault,
         LogFault::TileMissing(_) | LogFault::TileCorrupt(_) => StateFault::UnreadableRow("tiles"),
         LogFault::SizeOutOfRange { .. } | LogFault::IndexOutOfRange { .. } | LogFault::SizesReversed { .. } => {
-            StateFault::OutOfRange
+            StateFault::LogSizeOutOfRange
         }
     }
 }

@@ -9,7 +9,7 @@ use borsh::BorshDeserialize;
 use bytes::Bytes;
 use ledger::identifier::canonical_bytes;
 use seams::sync::Mutex;
-use storage::{DetachedContent, DetachedTables, SnapshotSink, StorageFault, Table};
+use storage::{DetachedTables, InitialTableContent, SnapshotSink, StorageFault, Table};
 
 use super::export::RowChunk;
 use super::retained_references::{FIRST_RETAINED_BATCH_KEY, FirstRetainedBatch};
@@ -44,7 +44,7 @@ impl ImportedEvidenceBounds {
         }
     }
 
-    fn predates_history(&self, history: FirstRetainedBatch) -> bool {
+    fn is_before_retained_history(&self, history: FirstRetainedBatch) -> bool {
         self.highest_batch_number < history.batch
             && self.highest_key_by_table.iter().all(|(table, last)| *last < parts::first_retained_key(history, *table))
     }
@@ -59,7 +59,7 @@ impl StateImport {
         let wrong_part = || StateFault::ImportRefused("a chunk does not belong to its part");
         let RowChunk { table, rows } = RowChunk::try_from_slice(chunk).map_err(|_reason| wrong_part())?;
         let table = Table::ALL.into_iter().find(|known| known.name() == table).ok_or_else(wrong_part)?;
-        if part.has_prover_evidence_in(table) {
+        if part.has_prover_evidence_in_table(table) {
             let mut evidence = self.evidence_bounds.lock();
             rows.iter().for_each(|(key, _)| evidence.add(table, key));
         } else if rows.iter().any(|(key, _)| StatePart::for_row(table, key) != Some(part)) {
@@ -79,12 +79,12 @@ impl SnapshotSink for StateImport {
         Err(StorageFault::SnapshotMismatch { detail: format!("it consists of rows and has no file \"{file}\"") })
     }
 
-    fn prepare(&mut self) -> Result<(), StorageFault> {
-        self.tables.prepare()
+    fn prepare_to_finish(&mut self) -> Result<(), StorageFault> {
+        self.tables.prepare_install()
     }
 
     fn finish(self: Box<Self>) -> Result<(), StorageFault> {
-        self.tables.install()
+        self.tables.install_into_store()
     }
 }
 
@@ -92,7 +92,7 @@ impl LedgerState {
     /// Starts to import another node's state export. The current state stays in use.
     pub fn begin_import(&self) -> Result<StateImport, StateFault> {
         Ok(StateImport {
-            tables: self.kv.create_detached_tables(DetachedContent::Empty)?,
+            tables: self.kv.create_detached_tables(InitialTableContent::Empty)?,
             evidence_bounds: Mutex::default(),
         })
     }
@@ -109,22 +109,27 @@ impl LedgerState {
         if core.commitments.head().batch < self.head().batch.max(1) {
             return Err(StateFault::ImportRefused("it is older than this node's state"));
         }
-        let history = core.history.beginning().into();
-        if !import.evidence_bounds.lock().predates_history(history)
-            || core.evidence_retention.as_ref().is_some_and(|it| !it.is_consistent_with(history))
+        let history = core.retained_history.beginning().into();
+        if !import.evidence_bounds.lock().is_before_retained_history(history)
+            || core.evidence_retention.as_ref().is_some_and(|it| !it.has_ordered_pruning_boundaries(history))
         {
             return Err(StateFault::ImportRefused("its evidence for provers does not fit its history"));
         }
-        match policies::load(&|prefix, from, limit| import.tables.scan(Table::Meta, prefix, from, limit), &core) {
+        match policies::load_policy_index(
+            &|prefix, from, limit| import.tables.scan(Table::Meta, prefix, from, limit),
+            &core,
+        ) {
             // Report a refused import instead of corruption, because this node's own tables are intact.
             Err(StateFault::PoliciesCorrupt(_)) => {
                 return Err(StateFault::ImportRefused("its signing policies are corrupt"));
             }
             loaded => drop(loaded?),
         }
-        (core.position, core.attestation_state) =
-            (import.read_meta_field(parts::POSITION_KEY)?, import.read_meta_field(parts::PROOFS_KEY)?);
-        let position = core.position.clone().ok_or(StateFault::ImportRefused("it has no log position"))?;
+        (core.applied_raft_position, core.attestation_state) = (
+            import.read_meta_field(parts::RAFT_POSITION_ROW_KEY)?,
+            import.read_meta_field(parts::ATTESTATION_STATE_ROW_KEY)?,
+        );
+        let position = core.applied_raft_position.clone().ok_or(StateFault::ImportRefused("it has no log position"))?;
         import.tables.write(&|changes| {
             let mut row = Vec::new();
             core.encode_into(&mut row);
@@ -132,12 +137,12 @@ impl LedgerState {
             changes.put(
                 Table::Meta,
                 FIRST_RETAINED_BATCH_KEY,
-                &canonical_bytes(&FirstRetainedBatch::from(core.history.beginning())),
+                &canonical_bytes(&FirstRetainedBatch::from(core.retained_history.beginning())),
             );
-            changes.delete(Table::Meta, parts::POSITION_KEY);
-            changes.delete(Table::Meta, parts::PROOFS_KEY);
+            changes.delete(Table::Meta, parts::RAFT_POSITION_ROW_KEY);
+            changes.delete(Table::Meta, parts::ATTESTATION_STATE_ROW_KEY);
         })?;
-        import.tables.prepare()?;
+        import.tables.prepare_install()?;
         Ok(position.into())
     }
 }

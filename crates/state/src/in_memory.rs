@@ -8,9 +8,9 @@ use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
 use ledger::{AssetType, Hash, LogTime, Origin, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 
 use super::codec;
-use super::tables::View;
+use super::tables::StateView;
 
-pub(super) struct InMemoryView<'a>(pub(super) View<'a>);
+pub(super) struct InMemoryView<'a>(pub(super) StateView<'a>);
 
 #[derive(Debug, thiserror::Error)]
 #[error("the result may be on disk")]
@@ -38,7 +38,7 @@ impl PolicyView for InMemoryView<'_> {
 
 impl LedgerView for InMemoryView<'_> {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
-        self.0.recent_output_position(id).map_or_else(disk_read_needed, Ok)
+        self.0.output_location_in_memory(id).map_or_else(disk_read_needed, Ok)
     }
 
     fn spender(&self, _id: &OutputId, _origin: &Origin) -> Result<Option<TransactionId>, ViewFault> {
@@ -55,9 +55,9 @@ impl LedgerView for InMemoryView<'_> {
     }
 
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
-        let in_memory_from = self.0.first_position_in_memory();
+        let in_memory_from = self.0.first_log_position_in_memory();
         let may_have_settled = |(terms, since): &(TermsId, Sequence)| {
-            self.is_in_memory(&codec::settlement_key(terms))
+            self.is_in_memory(&codec::settlement_row_key(terms))
                 || (*since < in_memory_from && self.0.memory.stored_id_filter.may_contain(terms.as_bytes()))
         };
         if terms.iter().any(may_have_settled) { disk_read_needed() } else { Ok(None) }

@@ -22,13 +22,13 @@ use storage::{KvStore, Table};
 use self::journal::Journal;
 use super::StateFault;
 
-type Id = [u8; 32];
+type TransactionRowKey = [u8; 32];
 
 const SHARD_INDEX_BITS: u32 = 10;
 const SHARD_COUNT: u16 = 1 << SHARD_INDEX_BITS;
 /// The number of ids per 64-bit word in a newly built Bloom filter shard. The shard is rebuilt when it holds four times
 /// as many ids, by which time its false positive rate has risen from 0.1% to 3%.
-const IDS_PER_WORD: usize = 2;
+const INITIAL_IDS_PER_BITMAP_WORD: usize = 2;
 const GROWTH_FACTOR: usize = 4;
 /// The minimum capacity of the first Bloom filter shard, in ids. Later shards have larger minimums, up to
 /// [`GROWTH_FACTOR`] times this value, so that the shards do not all fill up and need rebuilding at once.
@@ -42,25 +42,25 @@ pub const FILTER_BYTES_DEFAULT: usize = 256 << 20;
 const REBUILD_ROWS_PER_FLUSH: usize = 1 << 16;
 /// The factor by which missing Bloom filter shards are built faster than overfull shards are rebuilt. Missing shards
 /// are more urgent, because each lookup in them has to search all table files.
-const MISSING_SHARD_SPEEDUP: usize = 4;
+const MISSING_SHARD_BUILD_RATE_FACTOR: usize = 4;
 /// Number of rows read per store scan.
 const ROWS_PER_SCAN: usize = 4_096;
 
-pub(super) struct KeyFilter {
+pub(super) struct KeyBloomFilter {
     shards: Vec<RwLock<Option<Shard>>>,
     journal: Mutex<Journal>,
 }
 
 /// One shard of the Bloom filter. Each id sets five bits within one word.
 struct Shard {
-    words: Vec<AtomicU64>,
+    bitmap_words: Vec<AtomicU64>,
     /// Number of ids that may still be added before the shard is rebuilt.
-    spare_capacity: AtomicUsize,
+    inserts_until_rebuild: AtomicUsize,
     /// Whether this shard has been saved to the filter's on-disk journal.
     is_saved: AtomicBool,
 }
 
-impl KeyFilter {
+impl KeyBloomFilter {
     /// Opens the filter of a store, loading the shards that are saved in its journal.
     pub(super) fn open(kv: &dyn KvStore) -> Result<Self, StateFault> {
         let (journal, mut shards) = Journal::open(kv)?;
@@ -72,9 +72,9 @@ impl KeyFilter {
 
     /// Returns whether the store may have a row with this id. False positives are possible, but false negatives are
     /// not.
-    pub(super) fn may_contain(&self, id: &Id) -> bool {
+    pub(super) fn may_contain(&self, id: &TransactionRowKey) -> bool {
         let id = Fingerprint::from_id(id);
-        self.shard(id.shard()).as_ref().is_none_or(|shard| {
+        self.read_lock_shard(id.shard_number()).as_ref().is_none_or(|shard| {
             let (word, bits) = shard.word_and_mask(id);
             word.load(Ordering::Relaxed) & bits == bits
         })
@@ -82,10 +82,10 @@ impl KeyFilter {
 
     /// Adds ids to the filter, which must happen before their rows are written. Returns the ids' fingerprints, to be
     /// passed to [`Self::save`].
-    pub(super) fn add<'a>(&self, ids: impl Iterator<Item = &'a Id>) -> Vec<Fingerprint> {
+    pub(super) fn add<'a>(&self, ids: impl Iterator<Item = &'a TransactionRowKey>) -> Vec<Fingerprint> {
         let fingerprints: Vec<_> = ids.map(Fingerprint::from_id).collect();
         for id in &fingerprints {
-            self.shard(id.shard()).iter().for_each(|shard| shard.add(*id));
+            self.read_lock_shard(id.shard_number()).iter().for_each(|shard| shard.add(*id));
         }
         fingerprints
     }
@@ -97,9 +97,13 @@ impl KeyFilter {
 
     /// Returns the memory used by the shards, in bytes, and the percentage of shards that are built.
     pub(super) fn memory_bytes_and_percent_built(&self) -> (usize, usize) {
-        let words: Vec<_> =
-            (0..SHARD_COUNT).filter_map(|number| Some(self.shard(number).as_ref()?.words.len())).collect();
-        (words.iter().sum::<usize>() * size_of::<u64>(), super::percent(words.len(), SHARD_COUNT.into()))
+        let words: Vec<_> = (0..SHARD_COUNT)
+            .filter_map(|number| Some(self.read_lock_shard(number).as_ref()?.bitmap_words.len()))
+            .collect();
+        (
+            words.iter().sum::<usize>() * size_of::<u64>(),
+            super::percent_of_total(words.len(), SHARD_COUNT.into()),
+        )
     }
 
     /// Builds some of the shards that are missing or too full. Nothing may be written to the store or added to the
@@ -114,13 +118,20 @@ impl KeyFilter {
         let words_max = (bytes_max / size_of::<u64>() / usize::from(SHARD_COUNT)).clamp(1, 1 << WORD_INDEX_BITS);
         let mut budget = 2 * written_rows + REBUILD_ROWS_PER_FLUSH;
         for number in 0..SHARD_COUNT {
-            let spare_capacity = self.shard(number).as_ref().map(|shard| {
-                if shard.words.len() > words_max { 0 } else { shard.spare_capacity.load(Ordering::Relaxed) }
+            let spare_capacity = self.read_lock_shard(number).as_ref().map(|shard| {
+                if shard.bitmap_words.len() > words_max {
+                    0
+                } else {
+                    shard.inserts_until_rebuild.load(Ordering::Relaxed)
+                }
             });
             if spare_capacity.unwrap_or(0) == 0 && budget > 0 {
-                let (ids, rows) = stored_ids(kv, number)?;
-                budget =
-                    budget.saturating_sub(if spare_capacity.is_none() { rows / MISSING_SHARD_SPEEDUP } else { rows });
+                let (ids, rows) = scan_shard_fingerprints(kv, number)?;
+                budget = budget.saturating_sub(if spare_capacity.is_none() {
+                    rows / MISSING_SHARD_BUILD_RATE_FACTOR
+                } else {
+                    rows
+                });
                 let built = Some(Shard::build(number, &ids, words_max));
                 *self.shards[usize::from(number)].write() = built;
                 if is_flush_waiting() {
@@ -131,7 +142,7 @@ impl KeyFilter {
         Ok(())
     }
 
-    fn shard(&self, number: u16) -> RwLockReadGuard<'_, Option<Shard>> {
+    fn read_lock_shard(&self, number: u16) -> RwLockReadGuard<'_, Option<Shard>> {
         self.shards[usize::from(number)].read()
     }
 }
@@ -141,13 +152,13 @@ impl Shard {
         let ids_min =
             SHARD_IDS_MIN + (GROWTH_FACTOR - 1) * SHARD_IDS_MIN * usize::from(number) / usize::from(SHARD_COUNT);
         let capacity = ids.len().max(ids_min);
-        let words = capacity.div_ceil(IDS_PER_WORD).min(words_max);
+        let words = capacity.div_ceil(INITIAL_IDS_PER_BITMAP_WORD).min(words_max);
         // Let the number of ids at least double before the next rebuild. A shard at the memory limit cannot grow, so
         // rebuilding it only drops pruned ids.
-        let spare_capacity = (GROWTH_FACTOR * IDS_PER_WORD * words).max(2 * ids.len());
+        let spare_capacity = (GROWTH_FACTOR * INITIAL_IDS_PER_BITMAP_WORD * words).max(2 * ids.len());
         let shard = Self {
-            words: (0..words).map(|_| AtomicU64::new(0)).collect(),
-            spare_capacity: spare_capacity.into(),
+            bitmap_words: (0..words).map(|_| AtomicU64::new(0)).collect(),
+            inserts_until_rebuild: spare_capacity.into(),
             is_saved: false.into(),
         };
         ids.iter().for_each(|id| shard.add(*id));
@@ -159,13 +170,14 @@ impl Shard {
     fn add(&self, id: Fingerprint) {
         let (word, bits) = self.word_and_mask(id);
         word.store(word.load(Ordering::Relaxed) | bits, Ordering::Relaxed);
-        self.spare_capacity.store(self.spare_capacity.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
+        self.inserts_until_rebuild
+            .store(self.inserts_until_rebuild.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
     }
 
     fn word_and_mask(&self, Fingerprint(id): Fingerprint) -> (&AtomicU64, u64) {
         let bits = (0..5).fold(0, |set, index| set | 1 << (id >> (6 * index) & 63));
         let word = usize::try_from(id << SHARD_INDEX_BITS >> (u64::BITS - WORD_INDEX_BITS)).expect("24 bits fit");
-        (&self.words[(word * self.words.len()) >> WORD_INDEX_BITS], bits)
+        (&self.bitmap_words[(word * self.bitmap_words.len()) >> WORD_INDEX_BITS], bits)
     }
 }
 
@@ -176,19 +188,19 @@ impl Shard {
 pub(super) struct Fingerprint(u64);
 
 impl Fingerprint {
-    const fn from_id(id: &Id) -> Self {
+    const fn from_id(id: &TransactionRowKey) -> Self {
         Self(u64::from_be_bytes(*id.first_chunk().expect("an id has 32 bytes")))
     }
 
-    fn shard(self) -> u16 {
+    fn shard_number(self) -> u16 {
         u16::try_from(self.0 >> (u64::BITS - SHARD_INDEX_BITS)).expect("10 bits fit")
     }
 }
 
 /// Returns the stored ids in a shard's key range, and the number of rows in that range. Keys that are not ids are
 /// skipped.
-fn stored_ids(kv: &dyn KvStore, number: u16) -> Result<(Vec<Fingerprint>, usize), StateFault> {
-    let first_key_prefix = number << (u16::BITS - SHARD_INDEX_BITS);
+fn scan_shard_fingerprints(kv: &dyn KvStore, shard_number: u16) -> Result<(Vec<Fingerprint>, usize), StateFault> {
+    let first_key_prefix = shard_number << (u16::BITS - SHARD_INDEX_BITS);
     let mut ids = Vec::new();
     let ([prefix, _], [_, last]) =
         (first_key_prefix.to_be_bytes(), (first_key_prefix | u16::MAX >> SHARD_INDEX_BITS).to_be_bytes());
@@ -197,7 +209,7 @@ fn stored_ids(kv: &dyn KvStore, number: u16) -> Result<(Vec<Fingerprint>, usize)
     loop {
         let rows = kv.scan(Table::Transactions, &[prefix], &from, page)?;
         let inside = rows.partition_point(|(key, _)| key.get(1).is_none_or(|second| *second <= last));
-        let keys = rows[..inside].iter().filter_map(|(key, _)| <&Id>::try_from(key.as_ref()).ok());
+        let keys = rows[..inside].iter().filter_map(|(key, _)| <&TransactionRowKey>::try_from(key.as_ref()).ok());
         ids.extend(keys.map(Fingerprint::from_id));
         match rows.last().filter(|_| inside == page) {
             Some((key, _)) => from = [key.as_ref(), &[0]].concat(),
@@ -208,9 +220,9 @@ fn stored_ids(kv: &dyn KvStore, number: u16) -> Result<(Vec<Fingerprint>, usize)
     }
 }
 
-impl fmt::Debug for KeyFilter {
+impl fmt::Debug for KeyBloomFilter {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("KeyFilter").finish_non_exhaustive()
+        formatter.debug_struct("KeyBloomFilter").finish_non_exhaustive()
     }
 }
 
@@ -226,7 +238,7 @@ mod tests {
     use super::*;
 
     /// Generates ids that fall into four shards: the first, the last, and two adjacent ones.
-    fn generate_ids(numbers: Range<u32>) -> Vec<Id> {
+    fn generate_ids(numbers: Range<u32>) -> Vec<TransactionRowKey> {
         let id = |number: u32| {
             let mut id = tagged_hash(b"ids of this test", &[&number.to_be_bytes()]);
             let [first, second] = [[0, 0], [0xff, 0xc0], [7, 0x40], [7, 0x80]][usize::from(id[31] % 4)];
@@ -236,7 +248,7 @@ mod tests {
         numbers.map(id).collect()
     }
 
-    fn flush(filter: &KeyFilter, kv: &RocksKv, ids: &[Id]) {
+    fn flush(filter: &KeyBloomFilter, kv: &RocksKv, ids: &[TransactionRowKey]) {
         let added = filter.add(ids.iter());
         kv.write(WriteOptions::default(), &|rows| {
             for id in ids {
@@ -250,7 +262,7 @@ mod tests {
         filter.build_missing_or_full_shards(kv, ids.len(), FILTER_BYTES_DEFAULT, || false).unwrap();
     }
 
-    fn count_matches(filter: &KeyFilter, ids: &[Id]) -> usize {
+    fn count_matches(filter: &KeyBloomFilter, ids: &[TransactionRowKey]) -> usize {
         ids.iter().filter(|id| filter.may_contain(id)).count()
     }
 
@@ -259,7 +271,7 @@ mod tests {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
         let (stored, absent) = (generate_ids(0..20_000), generate_ids(20_000..22_000));
-        let filter = KeyFilter::open(&kv).unwrap();
+        let filter = KeyBloomFilter::open(&kv).unwrap();
         assert_eq!(count_matches(&filter, &absent), 0);
         for end in (500..=stored.len()).step_by(500) {
             flush(&filter, &kv, &stored[end - 500..end]);
@@ -267,7 +279,7 @@ mod tests {
             assert!(count_matches(&filter, &absent) < 100, "{} of 2,000 at {end}", count_matches(&filter, &absent));
         }
         journal::FILE_NAMES.into_iter().for_each(|file| kv.remove_cache_file(file).unwrap());
-        let restarted = KeyFilter::open(&kv).unwrap();
+        let restarted = KeyBloomFilter::open(&kv).unwrap();
         assert_eq!(count_matches(&restarted, &absent), absent.len(), "no shard is built yet");
         restarted.build_missing_or_full_shards(&kv, 0, FILTER_BYTES_DEFAULT, || true).unwrap();
         assert!(
@@ -284,17 +296,17 @@ mod tests {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
         let (stored, absent) = (generate_ids(0..120_000), generate_ids(120_000..122_000));
-        let mut filter = KeyFilter::open(&kv).unwrap();
+        let mut filter = KeyBloomFilter::open(&kv).unwrap();
         for (number, new) in stored.chunks(4_000).enumerate() {
             flush(&filter, &kv, new);
-            let restarted = KeyFilter::open(&kv).unwrap();
+            let restarted = KeyBloomFilter::open(&kv).unwrap();
             assert_eq!(
                 (restarted.memory_bytes_and_percent_built().1, count_matches(&restarted, new)),
                 (100, new.len())
             );
             if number % 3 == 2 {
                 flush(&filter, &kv, &[]);
-                filter = KeyFilter::open(&kv).unwrap();
+                filter = KeyBloomFilter::open(&kv).unwrap();
             }
         }
         assert!(count_matches(&filter, &stored) == stored.len() && count_matches(&filter, &absent) < 100);
@@ -312,7 +324,7 @@ mod tests {
     fn a_corrupt_truncated_or_spliced_journal_causes_no_false_negatives() {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
-        let (stored, filter, file) = (generate_ids(0..300), KeyFilter::open(&kv).unwrap(), journal::FILE_NAMES[0]);
+        let (stored, filter, file) = (generate_ids(0..300), KeyBloomFilter::open(&kv).unwrap(), journal::FILE_NAMES[0]);
         let after_flush = |new| {
             flush(&filter, &kv, new);
             kv.read_cache_file(file, 0, 1 << 30).unwrap().to_vec()
@@ -330,7 +342,7 @@ mod tests {
         for corrupt in flips.chain([second.clone(), complete[..second.len() + 100].to_vec(), spliced]) {
             journal::FILE_NAMES.into_iter().for_each(|file| kv.remove_cache_file(file).unwrap());
             kv.write_cache_file(file, 0, &corrupt).unwrap();
-            let restarted = KeyFilter::open(&kv).unwrap();
+            let restarted = KeyBloomFilter::open(&kv).unwrap();
             assert!(
                 count_matches(&restarted, &stored) == stored.len()
                     && restarted.memory_bytes_and_percent_built().1 < 100

@@ -73,7 +73,7 @@ use seams::sync::{Mutex, RwLock};
 use storage::{KvStore, Manifest, SnapshotSink, SnapshotSource, StorageFault, Table};
 
 pub use archive::open_archive;
-pub use assets::AssetRecord;
+pub use assets::AssetDescriptionStatus;
 use attestations::AttestationState;
 pub use attestations::{
     ATTESTATION_BYTES_MAX, ATTESTATIONS_PER_PAGE_MAX as ATTESTATIONS_MAX, Alarm, AttestationRefusal, ProofProgress,
@@ -90,7 +90,7 @@ use governance::{ChangeSource, Governance};
 pub use history::{HoldingsCursor, HoldingsPage, LogConsistencyProof};
 pub use import::StateImport;
 pub use key_filter::FILTER_BYTES_DEFAULT;
-use key_filter::KeyFilter;
+use key_filter::KeyBloomFilter;
 pub use ledger::batch::{BatchRecord, BatchUpdate};
 use overlay::Overlay;
 pub use parts::StatePart;
@@ -98,7 +98,7 @@ use policies::PolicyIndex;
 pub use policies::{PolicyCheckpoint, PolicySummary};
 pub use prepared::PreparedBundle;
 pub use proposals::{OpenProposal, OpenProposals, PROPOSALS_PER_PAGE_MAX as PROPOSALS_MAX};
-pub use registry::{DiskLineage, DiskRecord, Incarnation, NodeStart, Registry, RegistryUpdate, StaleDisk};
+pub use registry::{DiskRecord, DiskStartupHistory, Incarnation, NodeStart, Registry, RegistryUpdate, StaleDisk};
 pub use restore_hold::{RestoreHold, RestoreHoldUpdate};
 use snapshot_point::FrozenChanges;
 pub use snapshot_point::SNAPSHOT_POINT_ENTRY;
@@ -113,7 +113,7 @@ pub struct FlushThresholds {
     /// recent history.
     pub bytes: usize,
     /// The number of unflushed log entries that triggers a flush. A restarted replica has to apply these entries again.
-    pub entry_count: usize,
+    pub log_entry_count: usize,
 }
 
 impl Default for FlushThresholds {
@@ -121,7 +121,7 @@ impl Default for FlushThresholds {
     /// before a flush, and low enough that a restart reapplies the unflushed entries in about a second. Scaling them by
     /// 0.25, 2 or 4 raised the 95th percentile latency.
     fn default() -> Self {
-        Self { row_count: 200_000, bytes: 64 * 1024 * 1024, entry_count: 3_000 }
+        Self { row_count: 200_000, bytes: 64 * 1024 * 1024, log_entry_count: 3_000 }
     }
 }
 
@@ -137,10 +137,12 @@ pub enum StateFault {
     )]
     UnreadableRow(&'static str),
     /// A log entry cannot be decoded.
-    #[error("log entry {index} cannot be read: {source}. All nodes must run a version that supports its format")]
+    #[error(
+        "log entry {log_entry_index} cannot be read: {source}. All nodes must run a version that supports its format"
+    )]
     UnreadableEntry {
         /// The entry's index in the log.
-        index: u64,
+        log_entry_index: u64,
         /// The error of the decoder.
         source: std::io::Error,
     },
@@ -149,7 +151,7 @@ pub enum StateFault {
     LookupFailed(#[from] ViewFault),
     /// A proof was requested for a log size that does not exist.
     #[error("the log never had this size")]
-    OutOfRange,
+    LogSizeOutOfRange,
     /// The requested item is older than the retained history.
     #[error("the retained history begins with batch {earliest_batch}")]
     Pruned {
@@ -181,7 +183,7 @@ pub enum StateFault {
         "the ledger uses protocol version {active_version}, but this binary supports versions up to {newest_supported}: start a newer \
          binary"
     )]
-    NewerProtocol {
+    UnsupportedProtocol {
         /// The active version.
         active_version: Protocol,
         /// The newest version that this binary supports.
@@ -195,14 +197,14 @@ pub enum StateFault {
     },
     /// The snapshot belongs to another ledger.
     #[error("the snapshot belongs to another ledger")]
-    OtherLedger,
+    SnapshotFromOtherLedger,
     /// The state received from another node is invalid, and cannot replace this node's state.
     #[error("the received state was refused: {0}")]
     ImportRefused(&'static str),
     /// An internal signal that a query must be retried after a disk read outside the state lock. No public method
     /// returns it.
     #[error("a query was not resumed after a read. This is a bug: please report it")]
-    ReadDeferred,
+    RetryAfterDiskRead,
 }
 
 impl StateFault {
@@ -238,7 +240,7 @@ pub enum EntryResult {
     /// A bundle was applied. `batch` is `None` if none of its transactions was sequenced.
     BundleApplied {
         /// The result of each transaction in the bundle.
-        results: Vec<MemberResult>,
+        transaction_results: Vec<MemberResult>,
         /// The resulting batch.
         batch: Option<Arc<BatchRecord>>,
         /// The reason for each transaction that a signing policy refused, by the transaction's index in the bundle.
@@ -249,7 +251,7 @@ pub enum EntryResult {
     /// A configuration change was processed.
     ConfigurationProcessed {
         /// False if the change had no effect.
-        has_changed: bool,
+        has_configuration_changed: bool,
     },
     /// An attestation was either stored, possibly raising an alarm, or refused.
     AttestationProcessed(Result<Option<Alarm>, AttestationRefusal>),
@@ -267,23 +269,23 @@ pub struct LedgerState {
     kv: Arc<dyn KvStore>,
     identity: LedgerIdentity,
     limits: Limits,
-    memory: RwLock<MemoryState>,
-    /// The lock that is held while an entry's effects are computed. Writers acquire it before `memory`, because a
-    /// writer waiting on `memory` itself would block new readers.
-    compute_lock: Mutex<()>,
+    in_memory_state: RwLock<MemoryState>,
+    /// The lock that is held while an entry's effects are computed. Writers acquire it before `in_memory_state`,
+    /// because a writer waiting on `in_memory_state` itself would block new readers.
+    effect_computation_lock: Mutex<()>,
     /// The lock that ensures that only one flush runs at a time.
     flush_lock: Mutex<()>,
     /// Number of callers waiting for the flush lock. While there are any, flushes do not pause.
     flush_waiter_count: AtomicUsize,
     durable_state: Mutex<DurableState>,
-    filter_bytes_max: usize,
+    bloom_filter_bytes_max: usize,
     flush_thresholds: FlushThresholds,
     newest_supported_protocol: Protocol,
-    flush_times: Durations,
+    flush_durations: Durations,
     verified_certificates: VerifiedCertificates,
     precomputed_entry: Mutex<Option<inline::PrecomputedEntry>>,
     /// State exports that are available to other nodes, oldest first.
-    exports: Mutex<VecDeque<Arc<StateExport>>>,
+    retained_exports: Mutex<VecDeque<Arc<StateExport>>>,
 }
 
 /// Metrics on the size of the overlay (the unflushed changes in memory) and on the duration of flushes.
@@ -294,21 +296,24 @@ pub struct OverlayMetrics {
     /// Total size of the batches applied since the last flush began.
     pub bytes: usize,
     /// The memory used by unflushed changes, as a percentage of the threshold that triggers a flush.
-    pub memory_percent: usize,
+    pub percent_of_flush_threshold: usize,
     /// Duration of each flush, including the sync.
-    pub flush_times: Distribution,
+    pub flush_durations: Distribution,
 }
 
 /// The log position and head of the state that is synced to disk, which survives a crash without replaying the log.
 #[derive(Debug)]
 struct DurableState {
-    position: Option<Bytes>,
+    applied_raft_position: Option<Bytes>,
     head: Head,
 }
 
 impl DurableState {
     fn from_core(core: &CoreMetadata) -> Self {
-        Self { position: core.position.clone().map(Bytes::from), head: *core.commitments.head() }
+        Self {
+            applied_raft_position: core.applied_raft_position.clone().map(Bytes::from),
+            head: *core.commitments.head(),
+        }
     }
 }
 
@@ -325,7 +330,7 @@ struct MemoryState {
     /// rows are read most often, and would otherwise be read from disk.
     flushed_overlay: Option<FlushedOverlay>,
     /// A Bloom filter of the ids in the store's `Transactions` table.
-    stored_id_filter: Arc<KeyFilter>,
+    stored_id_filter: Arc<KeyBloomFilter>,
     policy_index: PolicyIndex,
     /// A version token for the in-memory layers of changes, used to detect stale cached reads. It is compared by
     /// pointer, and replaced whenever a layer is dropped from memory.
@@ -335,10 +340,13 @@ struct MemoryState {
 impl MemoryState {
     /// Builds the in-memory state, with no unflushed changes, from a store and its ledger metadata `core`.
     fn load(kv: &dyn KvStore, core: CoreMetadata) -> Result<Self, StateFault> {
-        let stored_ids = Arc::new(KeyFilter::open(kv)?);
+        let stored_ids = Arc::new(KeyBloomFilter::open(kv)?);
         Ok(Self {
-            policy_index: policies::load(&|prefix, from, limit| kv.scan(Table::Meta, prefix, from, limit), &core)?,
-            current_overlay: Overlay::new(&core.history),
+            policy_index: policies::load_policy_index(
+                &|prefix, from, limit| kv.scan(Table::Meta, prefix, from, limit),
+                &core,
+            )?,
+            current_overlay: Overlay::new(&core.retained_history),
             core_metadata: core,
             frozen_changes: None,
             flushed_overlay: None,
@@ -348,9 +356,9 @@ impl MemoryState {
     }
 
     /// Records the log position of a newly applied entry, and increments the number of unflushed entries.
-    fn advance_position(&mut self, position: &Bytes) {
-        self.core_metadata.position = Some(position.to_vec());
-        self.current_overlay.entry_count += 1;
+    fn advance_raft_position(&mut self, position: &Bytes) {
+        self.core_metadata.applied_raft_position = Some(position.to_vec());
+        self.current_overlay.applied_log_entry_count += 1;
     }
 }
 
@@ -358,7 +366,7 @@ impl MemoryState {
 struct FlushedOverlay {
     changes: Arc<Overlay>,
     /// Whether all changes are in the store.
-    is_stored: bool,
+    is_fully_written: bool,
     /// The read error that prevented the changes from being written. It is recorded here because the store records only
     /// failed writes.
     read_fault: Option<StorageFault>,
@@ -370,15 +378,15 @@ struct CoreMetadata {
     commitments: Commitments,
     configuration: Configuration,
     unspent_count: u64,
-    history: KeptHistory,
+    retained_history: KeptHistory,
     attestation_state: AttestationState,
     /// The Raft log position of the last applied entry, as opaque bytes supplied by the caller.
-    position: Option<Vec<u8>>,
+    applied_raft_position: Option<Vec<u8>>,
     /// The cluster's unique id (its incarnation) and the records of its members' disks. They are stored in a separate
     /// row, so that older binaries can still decode the main metadata row and report the protocol version that they
     /// need.
     #[borsh(skip)]
-    registry: Option<Registry>,
+    disk_registry: Option<Registry>,
     /// Tracks how long payment and trade references are retained. Present from protocol version 7, and stored in a
     /// separate row.
     #[borsh(skip)]
@@ -424,10 +432,10 @@ impl CoreMetadata {
             commitments,
             configuration: Configuration::genesis(),
             unspent_count: 0,
-            history: KeptHistory::default(),
+            retained_history: KeptHistory::default(),
             attestation_state: AttestationState::default(),
-            position: None,
-            registry: None,
+            applied_raft_position: None,
+            disk_registry: None,
             reference_retention: None,
             governance: None,
             last_restore: None,
@@ -445,7 +453,7 @@ impl CoreMetadata {
     fn check_protocol(&self, newest: Protocol) -> Result<(), StateFault> {
         match self.configuration.protocol {
             active if active > newest => {
-                Err(StateFault::NewerProtocol { active_version: active, newest_supported: newest })
+                Err(StateFault::UnsupportedProtocol { active_version: active, newest_supported: newest })
             }
             _ => Ok(()),
         }
@@ -477,21 +485,26 @@ impl CoreMetadata {
     }
 
     /// Advances the start of the retained history. Called for every batch.
-    fn advance_history(&mut self, log_time: LogTime, expired_by: LogTime) {
+    fn advance_retained_history_start(&mut self, log_time: LogTime, expired_by: LogTime) {
         let head = self.commitments.head();
         let next = (head.batch + 1, head.size, log_time);
-        let before = self.history.beginning();
-        self.history.advance_under(self.configuration.protocol, next, expired_by, self.configuration.keep_history_ms);
-        let history_start = self.history.beginning();
+        let before = self.retained_history.beginning();
+        self.retained_history.advance_under(
+            self.configuration.protocol,
+            next,
+            expired_by,
+            self.configuration.keep_history_ms,
+        );
+        let history_start = self.retained_history.beginning();
         assert!(
             history_start == before || history_start.expired_by <= log_time,
             "only expired transactions are pruned"
         );
         if let Some(references) = &mut self.reference_retention {
-            references.advance(next, &self.history);
+            references.advance(next, &self.retained_history);
         }
         assert!(
-            self.references_retained_from().batch <= history_start.batch,
+            self.reference_retention_start().batch <= history_start.batch,
             "references are retained at least as long as history"
         );
         if history_start != before {
@@ -501,8 +514,8 @@ impl CoreMetadata {
 
     /// Returns the point in the log from which payment and trade references are retained. Earlier references are
     /// pruned.
-    fn references_retained_from(&self) -> Mark {
-        self.reference_retention.as_ref().map_or(self.history.beginning(), ReferenceMemory::beginning)
+    fn reference_retention_start(&self) -> Mark {
+        self.reference_retention.as_ref().map_or(self.retained_history.beginning(), ReferenceMemory::beginning)
     }
 }
 
@@ -515,7 +528,7 @@ impl LedgerState {
     pub fn open(kv: Arc<dyn KvStore>, identity: LedgerIdentity, limits: Limits) -> Result<Self, StateFault> {
         let core = tables::read_core_metadata(&*kv, &identity)?;
         core.check_protocol(Protocol::NEWEST)?;
-        tables::check_unspent(&*kv, &core)?;
+        tables::verify_unspent_set_digest(&*kv, &core)?;
         proposals::rebuild_index_if_stale(&*kv, core.commitments.head().batch, &limits)?;
         first_use::update_index(&*kv, &core, &limits)?;
         let durable_state = DurableState::from_core(&core);
@@ -524,18 +537,18 @@ impl LedgerState {
             kv,
             identity,
             limits,
-            memory,
-            compute_lock: Mutex::default(),
+            in_memory_state: memory,
+            effect_computation_lock: Mutex::default(),
             flush_lock: Mutex::default(),
             flush_waiter_count: AtomicUsize::new(0),
             durable_state: Mutex::new(durable_state),
-            filter_bytes_max: FILTER_BYTES_DEFAULT,
+            bloom_filter_bytes_max: FILTER_BYTES_DEFAULT,
             flush_thresholds: FlushThresholds::default(),
             newest_supported_protocol: Protocol::NEWEST,
-            flush_times: Durations::default(),
+            flush_durations: Durations::default(),
             verified_certificates: VerifiedCertificates::default(),
             precomputed_entry: Mutex::default(),
-            exports: Mutex::default(),
+            retained_exports: Mutex::default(),
         })
     }
 
@@ -547,14 +560,14 @@ impl LedgerState {
 
     /// Sets the memory limit of the Bloom filter of stored ids, in bytes.
     #[must_use]
-    pub fn with_filter_bytes_max(self, filter_bytes_max: usize) -> Self {
-        Self { filter_bytes_max, ..self }
+    pub fn with_bloom_filter_bytes_max(self, filter_bytes_max: usize) -> Self {
+        Self { bloom_filter_bytes_max: filter_bytes_max, ..self }
     }
 
     /// Returns the memory used by the Bloom filter of stored ids, in bytes, and the percentage of the filter that is
     /// built.
-    pub fn filter_bytes_and_percent_built(&self) -> (usize, usize) {
-        let filter = Arc::clone(&self.read_memory().stored_id_filter);
+    pub fn bloom_filter_bytes_and_percent_built(&self) -> (usize, usize) {
+        let filter = Arc::clone(&self.read_lock_memory_state().stored_id_filter);
         filter.memory_bytes_and_percent_built()
     }
 
@@ -563,7 +576,7 @@ impl LedgerState {
     /// # Errors
     /// A newer version is already active.
     pub fn with_newest_supported_protocol(self, newest: Protocol) -> Result<Self, StateFault> {
-        self.read_memory().core_metadata.check_protocol(newest)?;
+        self.read_lock_memory_state().core_metadata.check_protocol(newest)?;
         Ok(Self { newest_supported_protocol: newest, ..self })
     }
 
@@ -574,17 +587,17 @@ impl LedgerState {
 
     /// Returns the ledger head after the last applied batch.
     pub fn head(&self) -> Head {
-        *self.read_memory().core_metadata.commitments.head()
+        *self.read_lock_memory_state().core_metadata.commitments.head()
     }
 
     /// The active replicated configuration.
     pub fn configuration(&self) -> Configuration {
-        self.read_memory().core_metadata.configuration.clone()
+        self.read_lock_memory_state().core_metadata.configuration.clone()
     }
 
     /// The active protocol version.
     pub fn protocol(&self) -> Protocol {
-        self.read_memory().core_metadata.configuration.protocol
+        self.read_lock_memory_state().core_metadata.configuration.protocol
     }
 
     /// Returns the cluster id and the Raft group number that identify this ledger.
@@ -599,23 +612,23 @@ impl LedgerState {
 
     /// Returns the number of unspent outputs.
     pub fn unspent_count(&self) -> u64 {
-        self.read_memory().core_metadata.unspent_count
+        self.read_lock_memory_state().core_metadata.unspent_count
     }
 
     /// Returns the opaque log position that the caller supplied with the last applied entry.
-    pub fn position(&self) -> Option<Bytes> {
-        self.read_memory().core_metadata.position.clone().map(Bytes::from)
+    pub fn applied_raft_position(&self) -> Option<Bytes> {
+        self.read_lock_memory_state().core_metadata.applied_raft_position.clone().map(Bytes::from)
     }
 
-    /// Reads [`Self::position`] and [`Self::head`] atomically.
-    pub fn position_and_head(&self) -> (Option<Bytes>, Head) {
-        let core = &self.read_memory().core_metadata;
-        (core.position.clone().map(Bytes::from), *core.commitments.head())
+    /// Reads [`Self::applied_raft_position`] and [`Self::head`] atomically.
+    pub fn raft_position_and_head(&self) -> (Option<Bytes>, Head) {
+        let core = &self.read_lock_memory_state().core_metadata;
+        (core.applied_raft_position.clone().map(Bytes::from), *core.commitments.head())
     }
 
     /// Returns the opaque log position of the last entry whose effects are synced to disk.
-    pub fn durable_position(&self) -> Option<Bytes> {
-        self.durable_state.lock().position.clone()
+    pub fn durable_raft_position(&self) -> Option<Bytes> {
+        self.durable_state.lock().applied_raft_position.clone()
     }
 
     /// Returns the disk space used by the state and its snapshots, in bytes.
@@ -639,19 +652,19 @@ impl LedgerState {
         position: Bytes,
     ) -> Result<AppliedEntry, StateFault> {
         let Some(bytes) = entry else {
-            let head = self.write_position(position);
+            let head = self.advance_raft_position(position);
             return Ok(AppliedEntry { bundle_digest: None, result: EntryResult::NothingToReport, head });
         };
         if bytes == SNAPSHOT_POINT_ENTRY && self.newest_supported_protocol >= Protocol::GOVERNORS {
-            let head = self.write_position(position);
+            let head = self.advance_raft_position(position);
             self.mark_snapshot_point();
             return Ok(AppliedEntry { bundle_digest: None, result: EntryResult::NothingToReport, head });
         }
-        let unreadable_entry_fault = |source| StateFault::UnreadableEntry { index, source };
+        let unreadable_entry_fault = |source| StateFault::UnreadableEntry { log_entry_index: index, source };
         if let Some(update) =
             RegistryUpdate::decode(bytes).filter(|_| self.newest_supported_protocol >= Protocol::REGISTRY)
         {
-            return Ok(self.update_registry(&update.map_err(unreadable_entry_fault)?, &position));
+            return Ok(self.update_disk_registry(&update.map_err(unreadable_entry_fault)?, &position));
         }
         if let Some(update) =
             RestoreHoldUpdate::decode(bytes).filter(|_| self.newest_supported_protocol >= Protocol::POLICIES)
@@ -668,7 +681,7 @@ impl LedgerState {
             LogPayload::Bundle(_) if self.awaits_restore_approval() => Ok(AppliedEntry {
                 bundle_digest: None,
                 result: EntryResult::NothingToReport,
-                head: self.write_position(position),
+                head: self.advance_raft_position(position),
             }),
             LogPayload::Bundle(certified) => self.apply_bundle(threads, certified, entry.log_time, position),
             LogPayload::Configure(change) => {
@@ -680,11 +693,11 @@ impl LedgerState {
 
     fn apply_attestation(&self, bytes: Vec<u8>, position: Bytes) -> Result<AppliedEntry, StateFault> {
         let admission = self.with_direct_view(|view| attestations::admit_attestation(&view, &self.identity, &bytes))?;
-        let mut memory = self.write_memory();
-        memory.advance_position(&position);
+        let mut memory = self.write_lock_memory_state();
+        memory.advance_raft_position(&position);
         let result = admission.map(|admission| {
             memory.core_metadata.record_attestation(&admission);
-            memory.current_overlay.add_attestation(admission.rows);
+            memory.current_overlay.add_attestation(admission.rows_to_write);
             admission.raised_alarm
         });
         let head = *memory.core_metadata.commitments.head();
@@ -698,7 +711,7 @@ impl LedgerState {
         leader_time: LogTime,
         position: Bytes,
     ) -> Result<AppliedEntry, StateFault> {
-        let accepted_change = self.read_memory().core_metadata.accept_change(change, source);
+        let accepted_change = self.read_lock_memory_state().core_metadata.accept_change(change, source);
         // Check that this binary supports the protocol version that the change activates. The check cannot happen
         // during decoding, because the first byte of a signed change does not show that version.
         if let Some(active) = accepted_change
@@ -706,13 +719,13 @@ impl LedgerState {
             .map(|it| it.new_configuration.protocol)
             .filter(|it| *it > self.newest_supported_protocol)
         {
-            return Err(StateFault::NewerProtocol {
+            return Err(StateFault::UnsupportedProtocol {
                 active_version: active,
                 newest_supported: self.newest_supported_protocol,
             });
         }
-        let mut memory = self.write_memory();
-        memory.advance_position(&position);
+        let mut memory = self.write_lock_memory_state();
+        memory.advance_raft_position(&position);
         let has_changed = accepted_change.is_some();
         if let Some(accepted_change) = accepted_change {
             let log_time = leader_time.max(memory.core_metadata.commitments.head().log_time);
@@ -722,7 +735,7 @@ impl LedgerState {
                 memory.core_metadata.configuration.validators.epoch + 1,
                 "every change begins the next epoch"
             );
-            memory.core_metadata.advance_history(log_time, LogTime::ZERO);
+            memory.core_metadata.advance_retained_history_start(log_time, LogTime::ZERO);
             let signed = memory.core_metadata.activate_change(accepted_change);
             memory.core_metadata.advance_recovery_clock(log_time);
             memory.current_overlay.signed_changes.extend(signed);
@@ -732,18 +745,22 @@ impl LedgerState {
             memory.current_overlay.add_batch(BatchRecord::of_configuration(head, change.clone()), Vec::new());
         }
         let head = *memory.core_metadata.commitments.head();
-        Ok(AppliedEntry { bundle_digest: None, result: EntryResult::ConfigurationProcessed { has_changed }, head })
+        Ok(AppliedEntry {
+            bundle_digest: None,
+            result: EntryResult::ConfigurationProcessed { has_configuration_changed: has_changed },
+            head,
+        })
     }
 
-    fn write_position(&self, position: Bytes) -> Head {
-        let mut memory = self.write_memory();
-        memory.advance_position(&position);
+    fn advance_raft_position(&self, position: Bytes) -> Head {
+        let mut memory = self.write_lock_memory_state();
+        memory.advance_raft_position(&position);
         *memory.core_metadata.commitments.head()
     }
 
     /// Bytes that each table occupies on disk.
-    pub fn table_bytes(&self) -> Result<Vec<(Table, u64)>, StateFault> {
-        Ok(self.kv.table_bytes()?)
+    pub fn disk_bytes_per_table(&self) -> Result<Vec<(Table, u64)>, StateFault> {
+        Ok(self.kv.disk_bytes_per_table()?)
     }
 
     /// The newest stored snapshot.
@@ -764,33 +781,33 @@ impl LedgerState {
     pub fn finish_restore(&self, mut sink: Box<dyn SnapshotSink>) -> Result<Option<Bytes>, StateFault> {
         // Prepare the received snapshot before taking the locks. This can take minutes, and the node must still respond
         // to health probes.
-        sink.prepare()?;
+        sink.prepare_to_finish()?;
         let _no_flush = self.acquire_flush_lock_urgently();
-        let mut memory = self.write_memory();
+        let mut memory = self.write_lock_memory_state();
         sink.finish()?;
         let core = tables::read_core_metadata(&*self.kv, &self.identity)?;
         core.check_protocol(self.newest_supported_protocol)?;
         // Verify the unspent outputs against the head, because a faulty replica can send a wrong state whose files
         // match their manifest.
-        tables::check_unspent(&*self.kv, &core)?;
+        tables::verify_unspent_set_digest(&*self.kv, &core)?;
         proposals::rebuild_index_if_stale(&*self.kv, core.commitments.head().batch, &self.limits)?;
         first_use::update_index(&*self.kv, &core, &self.limits)?;
-        let position = core.position.clone().map(Bytes::from);
+        let position = core.applied_raft_position.clone().map(Bytes::from);
         *memory = MemoryState::load(&*self.kv, core)?;
         *self.durable_state.lock() = DurableState::from_core(&memory.core_metadata);
         Ok(position)
     }
 
-    fn read_memory(&self) -> RwLockReadGuard<'_, MemoryState> {
-        self.memory.read()
+    fn read_lock_memory_state(&self) -> RwLockReadGuard<'_, MemoryState> {
+        self.in_memory_state.read()
     }
 
-    fn write_memory(&self) -> RwLockWriteGuard<'_, MemoryState> {
-        let _computing = self.compute_lock.lock();
-        self.memory.write()
+    fn write_lock_memory_state(&self) -> RwLockWriteGuard<'_, MemoryState> {
+        let _computing = self.effect_computation_lock.lock();
+        self.in_memory_state.write()
     }
 }
 
-const fn percent(amount: usize, size: usize) -> usize {
-    amount * 100 / if size == 0 { 1 } else { size }
+const fn percent_of_total(amount: usize, total: usize) -> usize {
+    amount * 100 / if total == 0 { 1 } else { total }
 }

@@ -57,9 +57,9 @@ pub(super) struct Overlay {
     pub(super) merkle_roots: BTreeMap<(Sequence, u64), [u8; 32]>,
     pub(super) merkle_tiles: BTreeMap<TileId, Vec<u8>>,
     /// New rows of the `Attestations` table, by key.
-    pub(super) attestations: BTreeMap<Vec<u8>, Bytes>,
+    pub(super) attestation_rows_by_key: BTreeMap<Vec<u8>, Bytes>,
     /// Number of log entries applied.
-    pub(super) entry_count: usize,
+    pub(super) applied_log_entry_count: usize,
     /// The latest expiry time (`valid_until`) of any transaction that was applied before this overlay was created.
     pub(super) prior_transaction_expiry_max: LogTime,
     size_bytes: usize,
@@ -110,7 +110,7 @@ impl Overlay {
         };
         let shared_index = self.proposal_index.get_or_init(|| Arc::new(Mutex::new(build_index())));
         let mut proposal_index = shared_index.lock();
-        let (new, end) = proposal_index.begin_query();
+        let (new, end) = proposal_index.mark_queried_and_list_unindexed();
         let unspent: Vec<_> =
             new.iter().filter_map(|id| self.unspent_changes.get(id)?.created_allocation().copied()).collect();
         let Some(newest) = unspent.last() else {
@@ -118,9 +118,12 @@ impl Overlay {
             return Ok(proposal_index);
         };
         drop(proposal_index);
-        let (key, index) = (ReadKey::Derived("new proposals", newest.id.as_bytes().to_vec()), Arc::clone(shared_index));
-        let batches: HashMap<_, _> =
-            unspent.iter().map(|output| (output.place.sequence, self.batch_at(output.place.sequence))).collect();
+        let (key, index) =
+            (ReadKey::DerivedValue("new proposals", newest.id.as_bytes().to_vec()), Arc::clone(shared_index));
+        let batches: HashMap<_, _> = unspent
+            .iter()
+            .map(|output| (output.place.sequence, self.batch_containing(output.place.sequence)))
+            .collect();
         store.load(key, move |_| {
             let found = find_allocation_terms(unspent, |sequence| Ok(batches[&sequence].clone()), &limits)?;
             index.lock().index_allocations(found, end);
@@ -130,13 +133,13 @@ impl Overlay {
     }
 
     /// Returns the batch of this overlay that contains log position `sequence`.
-    pub(super) fn batch_at(&self, sequence: Sequence) -> Option<Arc<BatchRecord>> {
+    pub(super) fn batch_containing(&self, sequence: Sequence) -> Option<Arc<BatchRecord>> {
         let ((_, number), _) = self.merkle_roots.range((sequence.plus(1), 0)..).next()?;
         self.batches.get(number).cloned()
     }
 
     /// The changes to a holder's outputs.
-    pub(super) fn holder_changes(&self, holder: &Party) -> Option<RwLockReadGuard<'_, OwnerChanges>> {
+    pub(super) fn output_changes_for_holder(&self, holder: &Party) -> Option<RwLockReadGuard<'_, OwnerChanges>> {
         self.was_owner_index_queried.store(true, Ordering::Relaxed);
         let owners = self.owner_index.get_or_init(|| {
             let mut owners = OwnerIndex::default();
@@ -188,7 +191,7 @@ impl Overlay {
     /// Adds a batch's changes to the unspent set. `older` is the overlay before this one, if there is one.
     pub(super) fn add_effects(&mut self, older: Option<&Overlay>, effects: &BatchEffects) {
         for consumed in effects.consumed.iter().filter(|consumed| !consumed.born_in_batch) {
-            self.consume(older, &consumed.output);
+            self.consume_output(older, &consumed.output);
         }
         self.unspent_changes.reserve(effects.created.len());
         if let Some(proposal_index) = self.proposal_index.get_mut() {
@@ -207,7 +210,7 @@ impl Overlay {
         self.spent_outputs.add_effects(effects);
     }
 
-    fn consume(&mut self, older: Option<&Overlay>, output: &LiveOutput) {
+    fn consume_output(&mut self, older: Option<&Overlay>, output: &LiveOutput) {
         let before = self.unspent_changes.remove(&output.id);
         // An output that was created in this overlay exists nowhere else, so its consumption need not be recorded.
         if matches!(before, Some(UnspentChange::Created(_))) {
@@ -233,7 +236,7 @@ impl Overlay {
 
     /// Records which transactions of a batch settled which terms.
     pub(super) fn add_settled_terms(&mut self, batch: u64, settled: &[(TermsId, Sequence)]) {
-        let rows = settled.iter().map(|(terms, sequence)| (codec::settlement_key(terms), (*sequence, batch)));
+        let rows = settled.iter().map(|(terms, sequence)| (codec::settlement_row_key(terms), (*sequence, batch)));
         self.transaction_locations.extend(rows);
     }
 
@@ -241,7 +244,7 @@ impl Overlay {
     pub(super) fn add_attestation(&mut self, rows: [(Vec<u8>, Vec<u8>); 2]) {
         for (key, row) in rows {
             self.size_bytes += row.len();
-            self.attestations.insert(key, row.into());
+            self.attestation_rows_by_key.insert(key, row.into());
         }
     }
 

@@ -14,7 +14,7 @@ use super::unspent::UnspentChange;
 
 /// The changes to one holder's outputs. The value is `true` for a new unspent output, and `false` for an older output
 /// that was consumed.
-type OwnerRows = BTreeMap<OwnerKey, bool>;
+type UnspentFlagsByOwnerKey = BTreeMap<OwnerKey, bool>;
 
 /// An index of the outputs that changed in an in-memory overlay, by holder.
 #[derive(Debug, Default)]
@@ -23,14 +23,14 @@ pub(super) struct OwnerIndex(HashMap<Party, RwLock<OwnerChanges>>);
 #[derive(Debug, Default)]
 pub(super) struct OwnerChanges {
     /// The holder's changes up to the last query, sorted by key.
-    rows: OwnerRows,
+    rows: UnspentFlagsByOwnerKey,
     /// Outputs that changed since the last query and are not yet in `rows`. The overlay has their current state.
-    unsorted_outputs: HashSet<OutputId>,
+    unindexed_output_ids: HashSet<OutputId>,
 }
 
 impl OwnerChanges {
     /// Returns the changes to the holder's outputs, sorted by key.
-    pub(super) const fn rows(&self) -> &OwnerRows {
+    pub(super) const fn rows(&self) -> &UnspentFlagsByOwnerKey {
         &self.rows
     }
 }
@@ -38,14 +38,14 @@ impl OwnerChanges {
 impl OwnerIndex {
     /// Records that this overlay created an output of `holder`, or consumed one of the holder's older outputs.
     pub(super) fn add(&mut self, holder: &Party, output: &OutputId) {
-        self.0.entry(*holder).or_default().get_mut().unsorted_outputs.insert(*output);
+        self.0.entry(*holder).or_default().get_mut().unindexed_output_ids.insert(*output);
     }
 
     /// Removes an output that was both created and consumed in this overlay. No entry may be left behind, because it
     /// would not count towards any memory limit.
     pub(super) fn remove(&mut self, key: &OwnerKey) {
         let Some(changed) = self.0.get_mut(&key.holder()) else { return };
-        let OwnerChanges { rows, unsorted_outputs: unsorted } = changed.get_mut();
+        let OwnerChanges { rows, unindexed_output_ids: unsorted } = changed.get_mut();
         if !unsorted.remove(&key.output_id()) {
             rows.remove(key);
         }
@@ -63,13 +63,13 @@ impl OwnerIndex {
         let owner_changes = self.0.get(holder)?;
         let read = || owner_changes.read();
         let sorted = read();
-        if sorted.unsorted_outputs.is_empty() {
+        if sorted.unindexed_output_ids.is_empty() {
             return Some(sorted);
         }
         drop(sorted);
         {
             let mut owner_changes = owner_changes.write();
-            let unsorted_outputs = std::mem::take(&mut owner_changes.unsorted_outputs);
+            let unsorted_outputs = std::mem::take(&mut owner_changes.unindexed_output_ids);
             owner_changes
                 .rows
                 .extend(unsorted_outputs.iter().filter_map(|output| unspent.get(output).map(UnspentChange::owner_row)));

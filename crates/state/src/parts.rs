@@ -13,8 +13,8 @@ use super::retained_references::FirstRetainedBatch;
 use super::{CoreMetadata, StateFault, codec, first_use, proposals, prune, restore_hold, retained_references, tables};
 
 /// The `Meta` key under which a state export stores the log position, separately from the other ledger metadata.
-pub(super) const POSITION_KEY: &[u8] = b"position";
-pub(super) const PROOFS_KEY: &[u8] = b"proofs";
+pub(super) const RAFT_POSITION_ROW_KEY: &[u8] = b"position";
+pub(super) const ATTESTATION_STATE_ROW_KEY: &[u8] = b"proofs";
 /// The prefix of the `Meta` keys under which an export caches its own data.
 pub(super) const EXPORT_CACHE_PREFIX: &[u8] = b"scratch";
 
@@ -26,14 +26,14 @@ pub enum StatePart {
     Ledger,
     /// Cluster metadata: the Raft log position, the members, the registry of their disks, and the restrictions on
     /// parties after a restore.
-    Cluster,
+    ClusterMetadata,
     /// The attestations, the provers' progress, and the batches that predate the retained history but are still stored
     /// for provers.
     Proofs,
     /// The terms of open proposals.
     Proposals,
     /// The index of the log position at which each asset was first used.
-    FirstUses,
+    AssetFirstUseIndex,
     /// The index of the most recent refund for each set of terms.
     Refunds,
 }
@@ -41,13 +41,13 @@ pub enum StatePart {
 impl StatePart {
     /// All sections of the exported state.
     pub const ALL: [Self; 6] =
-        [Self::Ledger, Self::Cluster, Self::Proofs, Self::Proposals, Self::FirstUses, Self::Refunds];
+        [Self::Ledger, Self::ClusterMetadata, Self::Proofs, Self::Proposals, Self::AssetFirstUseIndex, Self::Refunds];
 
     /// Returns whether the part is only a lookup index. Older releases did not write such rows, so honest replicas may
     /// differ in them, and a replica works without them.
     #[must_use]
-    pub const fn is_index(self) -> bool {
-        matches!(self, Self::Proposals | Self::FirstUses | Self::Refunds)
+    pub const fn is_lookup_index(self) -> bool {
+        matches!(self, Self::Proposals | Self::AssetFirstUseIndex | Self::Refunds)
     }
 
     /// Returns the tables that contain rows of this part.
@@ -60,18 +60,18 @@ impl StatePart {
                 Table::Spent,
                 Table::Transactions,
                 Table::Batches,
-                Table::Tiles,
+                Table::MerkleTiles,
                 Table::Heads,
             ],
             Self::Proofs => &[Table::Meta, Table::Attestations],
-            Self::Cluster | Self::Proposals | Self::FirstUses => &[Table::Meta],
+            Self::ClusterMetadata | Self::Proposals | Self::AssetFirstUseIndex => &[Table::Meta],
             Self::Refunds => &[Table::Transactions],
         }
     }
 
     /// Returns whether this section's rows in `table` are old history that is retained only for provers. These rows
     /// cannot belong to [`Self::Ledger`], because their retention depends on attestations.
-    pub(super) fn has_prover_evidence_in(self, table: Table) -> bool {
+    pub(super) fn has_prover_evidence_in_table(self, table: Table) -> bool {
         self == Self::Proofs && prune::EVIDENCE_TABLES.contains(&table)
     }
 
@@ -82,12 +82,13 @@ impl StatePart {
             Table::Meta => match key {
                 prune::FIRST_STORED_BATCH_KEY | retained_references::FIRST_RETAINED_BATCH_KEY => return None,
                 _ if key.starts_with(EXPORT_CACHE_PREFIX) => return None,
-                POSITION_KEY | tables::REGISTRY_KEY | tables::LAST_RESTORE_KEY | restore_hold::RESTORE_HOLD_KEY => {
-                    Self::Cluster
-                }
-                PROOFS_KEY | tables::EVIDENCE_RETENTION_KEY | tables::COVERAGE_KEY => Self::Proofs,
+                RAFT_POSITION_ROW_KEY
+                | tables::REGISTRY_KEY
+                | tables::LAST_RESTORE_KEY
+                | restore_hold::RESTORE_HOLD_KEY => Self::ClusterMetadata,
+                ATTESTATION_STATE_ROW_KEY | tables::EVIDENCE_RETENTION_KEY | tables::COVERAGE_KEY => Self::Proofs,
                 _ if proposals::is_index_key(key) => Self::Proposals,
-                _ if first_use::is_index_key(key) => Self::FirstUses,
+                _ if first_use::is_index_key(key) => Self::AssetFirstUseIndex,
                 _ => Self::Ledger,
             },
             Table::Attestations => Self::Proofs,
@@ -97,7 +98,7 @@ impl StatePart {
             | Table::Owners
             | Table::Spent
             | Table::Batches
-            | Table::Tiles
+            | Table::MerkleTiles
             | Table::Heads => Self::Ledger,
         })
     }
@@ -115,7 +116,7 @@ pub(super) fn first_retained_key(boundary: FirstRetainedBatch, table: Table) -> 
 /// The caller must skip keys that sort before [`first_retained_key`], and must first copy the payment references of all
 /// pruned batches to their own rows.
 pub(super) fn is_retained(core: &CoreMetadata, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
-    let (beginning, references_start) = (core.history.beginning(), core.references_retained_from());
+    let (beginning, references_start) = (core.retained_history.beginning(), core.reference_retention_start());
     if table == Table::Attestations {
         return core.attestation_retention().retains(key, value);
     }

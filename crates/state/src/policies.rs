@@ -26,14 +26,14 @@ use ledger::{Hash, Head, LogTime, Party, Sequence};
 use storage::{KvChanges, StorageFault, Table};
 
 use super::query::{ReadKey, read_all};
-use super::tables::{View, to_view_fault};
+use super::tables::{StateView, to_view_fault};
 use super::{CoreMetadata, LedgerState, MemoryState, StateFault};
 pub(super) use index::PolicyIndex;
 
-pub(super) const SUMMARY_KEY: &[u8] = b"policies";
+pub(super) const POLICY_SUMMARY_ROW_KEY: &[u8] = b"policies";
 const POLICY_KEY_PREFIX: &[u8] = b"policy/";
 /// The sentinel revision in the key of a party's current state, which therefore sorts after the party's change records.
-const CURRENT_STATE_REVISION: u64 = u64::MAX;
+const CURRENT_POLICY_SENTINEL_REVISION: u64 = u64::MAX;
 const ROWS_PER_SCAN: usize = 1_024;
 
 /// Counts and a digest that summarise all signing policies. Every replica has the same summary after the same batch.
@@ -47,7 +47,7 @@ pub struct PolicySummary {
     /// The number of parties that have a key recovery pending.
     pub pending_recovery_count: u64,
     /// The log position that follows the most recent policy change.
-    pub position_after_last_change: Sequence,
+    pub log_position_after_last_change: Sequence,
     /// The XOR of the hashes of all records. It detects corruption and divergence, but not a deliberate collision.
     pub digest: Hash,
     /// The clock that measures key recovery delays, as of the last batch.
@@ -60,7 +60,7 @@ impl Default for PolicySummary {
             party_count: 0,
             change_count: 0,
             pending_recovery_count: 0,
-            position_after_last_change: Sequence::default(),
+            log_position_after_last_change: Sequence::default(),
             digest: Hash::from_bytes([0; 32]),
             recovery_clock: RecoveryClock::default(),
         }
@@ -68,12 +68,12 @@ impl Default for PolicySummary {
 }
 
 impl PolicySummary {
-    fn add(&mut self, record: &PolicyRecord, row: &[u8], was_pending: bool) {
+    fn add_policy_change(&mut self, record: &PolicyRecord, row: &[u8], had_pending_recovery: bool) {
         self.party_count += u64::from(record.state.revision == 1);
         self.change_count += 1;
         self.pending_recovery_count += u64::from(record.state.pending.is_some());
-        self.pending_recovery_count -= u64::from(was_pending);
-        self.position_after_last_change = self.position_after_last_change.max(record.sequence.plus(1));
+        self.pending_recovery_count -= u64::from(had_pending_recovery);
+        self.log_position_after_last_change = self.log_position_after_last_change.max(record.sequence.plus(1));
         let hash = row_hash(row);
         self.digest = Hash::from_bytes(std::array::from_fn(|index| self.digest.as_bytes()[index] ^ hash[index]));
     }
@@ -108,7 +108,7 @@ fn visit_rows<E: From<StateFault>>(
 }
 
 /// Verifies the stored signing policy rows against the summary in `core`, and builds their in-memory index.
-pub(super) fn load(scan: &MetaTableScanner<'_>, core: &CoreMetadata) -> Result<PolicyIndex, StateFault> {
+pub(super) fn load_policy_index(scan: &MetaTableScanner<'_>, core: &CoreMetadata) -> Result<PolicyIndex, StateFault> {
     let mut index = PolicyIndex::default();
     let Some(expected) = core.policy_summary.filter(|_| !is_injected(InjectedBug::StoredPoliciesOverlooked)) else {
         return Ok(index);
@@ -117,14 +117,18 @@ pub(super) fn load(scan: &MetaTableScanner<'_>, core: &CoreMetadata) -> Result<P
     let mut previous: Option<(Party, PolicyState)> = None;
     visit_rows(scan, |stored_key, row| {
         let is_expected = match previous.take() {
-            Some((party, state)) if *stored_key == policy_row_key(&party, CURRENT_STATE_REVISION) => {
+            Some((party, state)) if *stored_key == policy_row_key(&party, CURRENT_POLICY_SENTINEL_REVISION) => {
                 index.insert(party, row);
                 *row == canonical_bytes(&state)
             }
             before => {
                 let record: PolicyRecord = decode(row)?;
                 let (party, revision) = (record.signed_change.change.party, record.state.revision);
-                found.add(&record, row, before.as_ref().is_some_and(|(_, state)| state.pending.is_some()));
+                found.add_policy_change(
+                    &record,
+                    row,
+                    before.as_ref().is_some_and(|(_, state)| state.pending.is_some()),
+                );
                 previous = Some((party, record.state));
                 *stored_key == policy_row_key(&party, revision) && before.is_none_or(|(before, _)| before == party)
             }
@@ -140,20 +144,24 @@ pub(super) fn load(scan: &MetaTableScanner<'_>, core: &CoreMetadata) -> Result<P
 /// The recent signing policy changes that are held in memory between two flushes.
 #[derive(Debug, Default)]
 pub(super) struct RecentPolicies {
-    states: BTreeMap<Party, Arc<PolicyState>>,
+    states_by_party: BTreeMap<Party, Arc<PolicyState>>,
     /// Encoded records, by party and revision.
-    records: BTreeMap<(Party, u64), Vec<u8>>,
-    /// The approximate size of `states` and `records`, in bytes.
+    records_by_party_and_revision: BTreeMap<(Party, u64), Vec<u8>>,
+    /// The approximate size of `states_by_party` and `records_by_party_and_revision`, in bytes.
     pub(super) size_bytes: usize,
 }
 
 impl RecentPolicies {
     pub(super) fn write_to(&self, changes: &mut dyn KvChanges) {
-        for ((party, revision), row) in &self.records {
+        for ((party, revision), row) in &self.records_by_party_and_revision {
             changes.put(Table::Meta, &policy_row_key(party, *revision), row);
         }
-        for (party, state) in &self.states {
-            changes.put(Table::Meta, &policy_row_key(party, CURRENT_STATE_REVISION), &canonical_bytes(&**state));
+        for (party, state) in &self.states_by_party {
+            changes.put(
+                Table::Meta,
+                &policy_row_key(party, CURRENT_POLICY_SENTINEL_REVISION),
+                &canonical_bytes(&**state),
+            );
         }
     }
 }
@@ -177,8 +185,8 @@ impl MemoryState {
     pub(super) fn add_policy_change(&mut self, record: PolicyRecord, was_pending: bool) {
         let (party, row) = (record.signed_change.change.party, canonical_bytes(&record));
         let recent = &mut self.current_overlay.policies;
-        let was_pending = recent.states.get(&party).map_or(was_pending, |state| state.pending.is_some());
-        self.core_metadata.policy_summary.as_mut().expect("changes commit only from protocol 11 on").add(
+        let was_pending = recent.states_by_party.get(&party).map_or(was_pending, |state| state.pending.is_some());
+        self.core_metadata.policy_summary.as_mut().expect("changes commit only from protocol 11 on").add_policy_change(
             &record,
             &row,
             was_pending,
@@ -186,12 +194,12 @@ impl MemoryState {
         self.core_metadata.record_reapplied_change(&record.signed_change.change);
         self.policy_index.insert(party, &canonical_bytes(&record.state));
         recent.size_bytes += 3 * row.len();
-        recent.records.insert((party, record.state.revision), row);
-        recent.states.insert(party, Arc::new(record.state));
+        recent.records_by_party_and_revision.insert((party, record.state.revision), row);
+        recent.states_by_party.insert(party, Arc::new(record.state));
     }
 }
 
-impl View<'_> {
+impl StateView<'_> {
     /// Looks up a party's policy state without reading the disk. Returns `Some(None)` if the party has no policy, and
     /// `None` if a disk read is needed.
     pub(super) fn policy_in_memory(&self, party: &Party) -> Option<Option<Arc<PolicyState>>> {
@@ -199,7 +207,7 @@ impl View<'_> {
         if !index.may_have_policy(party) {
             return Some(None);
         }
-        let recent = self.overlays().find_map(|overlay| overlay.policies.states.get(party));
+        let recent = self.overlays().find_map(|overlay| overlay.policies.states_by_party.get(party));
         recent.cloned().map(Some).or_else(|| index.cached_state(party))
     }
 
@@ -207,14 +215,15 @@ impl View<'_> {
         if let Some(known) = self.policy_in_memory(party) {
             return Ok(known);
         }
-        let row = self.store.get(Table::Meta, &policy_row_key(party, CURRENT_STATE_REVISION))?;
+        let row = self.store.get(Table::Meta, &policy_row_key(party, CURRENT_POLICY_SENTINEL_REVISION))?;
         if !self.memory.policy_index.matches_checksum(party, row.as_deref()) {
             return Err(StateFault::PoliciesCorrupt("a party's state is missing or altered"));
         }
         let decoded = |row: Bytes| {
-            self.store.load(ReadKey::Derived("policy", policy_row_key(party, CURRENT_STATE_REVISION)), move |_| {
-                decode::<PolicyState>(&row).map(Arc::new)
-            })
+            self.store.load(
+                ReadKey::DerivedValue("policy", policy_row_key(party, CURRENT_POLICY_SENTINEL_REVISION)),
+                move |_| decode::<PolicyState>(&row).map(Arc::new),
+            )
         };
         let state = row.map(decoded).transpose()?;
         self.memory.policy_index.add_to_cache(*party, state.clone());
@@ -222,9 +231,12 @@ impl View<'_> {
     }
 
     fn policy_record(&self, party: &Party, revision: u64) -> Result<PolicyRecord, StateFault> {
-        let recent = self.overlays().find_map(|overlay| overlay.policies.records.get(&(*party, revision))).cloned();
+        let recent = self
+            .overlays()
+            .find_map(|overlay| overlay.policies.records_by_party_and_revision.get(&(*party, revision)))
+            .cloned();
         let key = policy_row_key(party, revision);
-        self.store.load(ReadKey::Derived("policy change", key.clone()), move |kv| match recent {
+        self.store.load(ReadKey::DerivedValue("policy change", key.clone()), move |kv| match recent {
             Some(row) => decode(&row),
             None => decode(&kv.get(Table::Meta, &key)?.ok_or(StateFault::PoliciesCorrupt("a change is missing"))?),
         })
@@ -247,7 +259,7 @@ impl View<'_> {
     }
 }
 
-impl PolicyView for View<'_> {
+impl PolicyView for StateView<'_> {
     fn policy(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, ViewFault> {
         self.policy_state(party).map_err(to_view_fault)
     }
@@ -259,12 +271,12 @@ impl PolicyView for View<'_> {
 
 /// The signing policy state of each requested party, with the ledger head and the key recovery clock at the time of the
 /// read.
-type PolicyStates = (Vec<Option<Arc<PolicyState>>>, Head, RecoveryClock);
+type PolicyLookupResult = (Vec<Option<Arc<PolicyState>>>, Head, RecoveryClock);
 
 impl LedgerState {
     /// Returns the current signing policy state of each party, all read at the same head. A party without a policy
     /// costs only one in-memory lookup.
-    pub fn policies(&self, parties: &[Party]) -> Result<PolicyStates, StateFault> {
+    pub fn policies(&self, parties: &[Party]) -> Result<PolicyLookupResult, StateFault> {
         self.query(|view| {
             let states = read_all(parties.iter().map(|party| view.policy_state(party)))?;
             Ok((states, *view.memory.core_metadata.commitments.head(), view.recovery_clock()))
@@ -293,7 +305,7 @@ impl LedgerState {
         self.query(|view| {
             let size = view.memory.core_metadata.commitments.head().size;
             if sequence >= size {
-                return Err(StateFault::OutOfRange);
+                return Err(StateFault::LogSizeOutOfRange);
             }
             let Some(current) = view.policy_state(party)? else { return Ok(None) };
             if current.since < sequence {
@@ -311,18 +323,18 @@ impl LedgerState {
         mut visit: impl FnMut(PolicyRecord) -> Result<(), E>,
     ) -> Result<(), E> {
         visit_rows(&|prefix, from, limit| self.kv.scan(Table::Meta, prefix, from, limit), |key, row| {
-            if key.ends_with(&CURRENT_STATE_REVISION.to_be_bytes()) { Ok(()) } else { visit(decode(row)?) }
+            if key.ends_with(&CURRENT_POLICY_SENTINEL_REVISION.to_be_bytes()) { Ok(()) } else { visit(decode(row)?) }
         })
     }
 
     /// Returns the summary of all signing policies, without reading the disk.
     pub fn policy_summary(&self) -> PolicySummary {
-        self.read_memory().core_metadata.policy_summary.unwrap_or_default()
+        self.read_lock_memory_state().core_metadata.policy_summary.unwrap_or_default()
     }
 
     /// Returns the current signing policy summary for comparison with another replica, or `None` before protocol 11.
     pub fn policy_checkpoint(&self) -> Option<PolicyCheckpoint> {
-        let core = &self.read_memory().core_metadata;
+        let core = &self.read_lock_memory_state().core_metadata;
         let head = core.commitments.head();
         core.policy_summary.map(|summary| PolicyCheckpoint { batch: head.batch, log_size: head.size, summary })
     }
@@ -343,8 +355,8 @@ impl PolicyCheckpoint {
     #[must_use]
     pub fn describe_divergence(&self, other: &Self) -> Option<String> {
         let (ours, theirs) = (&self.summary, &other.summary);
-        let is_comparable =
-            ours.position_after_last_change <= other.log_size && theirs.position_after_last_change <= self.log_size;
+        let is_comparable = ours.log_position_after_last_change <= other.log_size
+            && theirs.log_position_after_last_change <= self.log_size;
         let differs =
             if self.batch == other.batch { ours != theirs } else { is_comparable && ours.digest != theirs.digest };
         differs.then(|| {

@@ -17,13 +17,13 @@ use storage::Table;
 
 use super::bundles::{BundleEffects, next_log_time};
 use super::query::read_all;
-use super::tables::View;
+use super::tables::StateView;
 use super::{AppliedEntry, LedgerState, StateFault, codec};
 
 /// A log entry with a bundle, ready to be applied.
 #[derive(Debug)]
 pub struct PreparedBundle {
-    bundle: Vec<u8>,
+    encoded_bundle: Vec<u8>,
     leader_time: LogTime,
     /// The configuration under which the bundle was admitted and decoded.
     configuration: Configuration,
@@ -37,10 +37,10 @@ struct PrefetchedReads {
     inputs: Vec<OutputId>,
     /// The log position and output index of each input that was looked up on disk, or `None` if the store has no such
     /// unspent output.
-    input_positions: HashMap<OutputId, Option<Place>>,
+    input_locations_by_id: HashMap<OutputId, Option<Place>>,
     /// The ids of the bundle's settlement terms and notes (references and asset descriptions) that were still unused
     /// when the bundle was prefetched.
-    unused_ids: HashSet<TermsId>,
+    unused_terms_and_note_ids: HashSet<TermsId>,
     /// The version of the in-memory changes at the time of the prefetch. While this version is current, every later
     /// change is still in memory and overrides the prefetched results, so those results are safe to use.
     overlay_version: Arc<()>,
@@ -50,7 +50,7 @@ impl LedgerState {
     /// Verifies and decodes the bundle in a log entry, and prefetches its inputs. The entry need not be committed yet.
     /// Returns `None` if the entry contains no bundle that would be admitted now, or if a read fails.
     #[must_use]
-    pub fn prepare(&self, threads: &dyn Parallel, entry: &[u8]) -> Option<PreparedBundle> {
+    pub fn prepare_bundle(&self, threads: &dyn Parallel, entry: &[u8]) -> Option<PreparedBundle> {
         let LogEntry { log_time: leader_time, payload } =
             LogEntry::decode(entry, self.newest_supported_protocol).ok()?;
         let LogPayload::Bundle(certified) = payload else { return None };
@@ -61,7 +61,7 @@ impl LedgerState {
         let decoded = DecodedBundle::decode(&admitted_bundle, threads, configuration.protocol);
         let prefetched_reads = self.prefetch(&decoded)?;
         Some(PreparedBundle {
-            bundle: certified.bundle,
+            encoded_bundle: certified.bundle,
             leader_time,
             configuration,
             decoded_bundle: decoded,
@@ -74,7 +74,8 @@ impl LedgerState {
         let in_memory = self.query(|view| {
             let uncached_parties =
                 Vec::from_iter(decoded.parties().filter(|party| view.policy_in_memory(party).is_none()));
-            let claims = Vec::from_iter(decoded.new_claims().filter(|key| view.recent_commit_location(key).is_none()));
+            let claims =
+                Vec::from_iter(decoded.new_claims().filter(|key| view.commit_location_in_memory(key).is_none()));
             let ids = Vec::from_iter(inputs.iter().filter(|id| !view.is_changed_in_memory(id)));
             Ok((
                 uncached_parties,
@@ -98,7 +99,12 @@ impl LedgerState {
             None => Some((*id, None)),
         };
         let input_positions = ids.into_iter().zip(rows).map(decode_position).collect::<Option<_>>()?;
-        Some(PrefetchedReads { inputs, input_positions, unused_ids: unclaimed.into_iter().collect(), overlay_version })
+        Some(PrefetchedReads {
+            inputs,
+            input_locations_by_id: input_positions,
+            unused_terms_and_note_ids: unclaimed.into_iter().collect(),
+            overlay_version,
+        })
     }
 
     fn stored_rows<'a>(&self, table: Table, ids: impl Iterator<Item = &'a [u8; 32]>) -> Option<Vec<Option<Bytes>>> {
@@ -119,7 +125,7 @@ impl LedgerState {
         position: &Bytes,
     ) -> Result<Option<(AppliedEntry, DecodedBundle)>, StateFault> {
         let PreparedBundle {
-            bundle,
+            encoded_bundle: bundle,
             leader_time,
             configuration,
             decoded_bundle: decoded,
@@ -136,7 +142,7 @@ impl LedgerState {
                 || is_injected(InjectedBug::StalePrefetchUsed);
             // Look up all inputs once to warm the CPU cache. In a tight loop, the CPU can serve their cache misses in
             // parallel.
-            std::hint::black_box(prefetched.inputs.iter().filter_map(|id| view.recent_output_position(id)?).max());
+            std::hint::black_box(prefetched.inputs.iter().filter_map(|id| view.output_location_in_memory(id)?).max());
             let view = PrefetchedView {
                 view,
                 prefetched_reads: if is_fresh { prefetched } else { PrefetchedReads::default() },
@@ -152,22 +158,22 @@ impl LedgerState {
             effects.map(|effects| Some((effects, log_time)))
         });
         let Some((effects, log_time)) = effects_and_time? else { return Ok(None) };
-        let (result, head) = self.write_memory().apply_bundle_effects(effects, bundle, log_time, position);
+        let (result, head) = self.write_lock_memory_state().apply_bundle_effects(effects, bundle, log_time, position);
         let bundle = Some(decoded.layout().digest());
         Ok(Some((AppliedEntry { bundle_digest: bundle, result, head }, decoded)))
     }
 }
 
 struct PrefetchedView<'a> {
-    view: View<'a>,
+    view: StateView<'a>,
     prefetched_reads: PrefetchedReads,
 }
 
 impl LedgerView for PrefetchedView<'_> {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
         self.view
-            .recent_output_position(id)
-            .or_else(|| self.prefetched_reads.input_positions.get(id).copied())
+            .output_location_in_memory(id)
+            .or_else(|| self.prefetched_reads.input_locations_by_id.get(id).copied())
             .map_or_else(|| self.view.live(id), Ok)
     }
 
@@ -185,8 +191,8 @@ impl LedgerView for PrefetchedView<'_> {
 
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
         let is_unclaimed = |key: &TermsId| {
-            let id = codec::settlement_key(key);
-            self.prefetched_reads.unused_ids.contains(key)
+            let id = codec::settlement_row_key(key);
+            self.prefetched_reads.unused_terms_and_note_ids.contains(key)
                 && !self.view.overlays_awaiting_flush().any(|it| it.transaction_locations.contains_key(&id))
         };
         if terms.iter().all(|(key, _)| is_unclaimed(key)) { Ok(None) } else { self.view.first_settled(terms) }

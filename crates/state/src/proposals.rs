@@ -26,7 +26,7 @@ use super::codec;
 use super::overlay::Overlay;
 use super::proposed::find_allocation_terms;
 use super::query::{ReadKey, read_all};
-use super::tables::{self, View};
+use super::tables::{self, StateView};
 use super::unspent::UnspentChange;
 use super::{BatchRecord, StateFault};
 
@@ -37,8 +37,8 @@ const ALLOCATIONS_PER_PROPOSAL_MAX: usize = 1_000;
 /// Number of rows read per store scan.
 const ROWS_PER_SCAN: usize = 4_096;
 
-const TERMS_PREFIX: &[u8] = b"terms";
-const PARTY_PREFIX: &[u8] = b"party";
+const TERMS_INDEX_KEY_PREFIX: &[u8] = b"terms";
+const PARTY_INDEX_KEY_PREFIX: &[u8] = b"party";
 const INDEXED_BATCH_KEY: &[u8] = b"proposals";
 
 /// A proposed trade that is not yet settled or refunded: its terms and the allocations that fund it.
@@ -69,16 +69,17 @@ fn build_key(parts: &[&[u8]]) -> Vec<u8> {
 /// party to the terms.
 fn allocation_keys(output: &OutputId, terms: &Terms) -> (Vec<u8>, Vec<Vec<u8>>) {
     let terms_id = terms.id();
-    let party_key = |party: Party| build_key(&[PARTY_PREFIX, party.as_bytes(), terms_id.as_bytes(), output.as_bytes()]);
+    let party_key =
+        |party: Party| build_key(&[PARTY_INDEX_KEY_PREFIX, party.as_bytes(), terms_id.as_bytes(), output.as_bytes()]);
     (
-        build_key(&[TERMS_PREFIX, terms_id.as_bytes(), output.as_bytes()]),
+        build_key(&[TERMS_INDEX_KEY_PREFIX, terms_id.as_bytes(), output.as_bytes()]),
         terms.parties().into_iter().map(party_key).collect(),
     )
 }
 
 /// Returns whether a key of the `Meta` table belongs to the proposal index.
 pub(super) fn is_index_key(key: &[u8]) -> bool {
-    key.starts_with(TERMS_PREFIX) || key.starts_with(PARTY_PREFIX) || key == INDEXED_BATCH_KEY
+    key.starts_with(TERMS_INDEX_KEY_PREFIX) || key.starts_with(PARTY_INDEX_KEY_PREFIX) || key == INDEXED_BATCH_KEY
 }
 
 fn read_terms(row: &[u8]) -> Result<Terms, StateFault> {
@@ -109,7 +110,7 @@ impl ProposalChanges {
             overlay.unspent_changes.values().filter_map(UnspentChange::created_allocation).copied();
         changes.add_allocations(find_allocation_terms(
             created_allocations,
-            |position| Ok(overlay.batch_at(position)),
+            |position| Ok(overlay.batch_containing(position)),
             limits,
         )?);
         Ok(changes)
@@ -131,7 +132,7 @@ impl ProposalChanges {
                 .and_then(|row| codec::decode_unspent_row(*id, &row))
                 .ok_or(StateFault::UnreadableRow("live (void)"))?;
             if let Contract::Allocation(locked) = &output.contract {
-                allocations.push((build_key(&[TERMS_PREFIX, locked.terms.as_bytes(), id.as_bytes()]), *id));
+                allocations.push((build_key(&[TERMS_INDEX_KEY_PREFIX, locked.terms.as_bytes(), id.as_bytes()]), *id));
             }
         }
         allocations.sort_unstable();
@@ -170,7 +171,7 @@ pub(super) fn rebuild_index_if_stale(kv: &dyn KvStore, batch: u64, limits: &Limi
         return Ok(());
     }
     let mut changes = ProposalChanges::default();
-    for prefix in [TERMS_PREFIX, PARTY_PREFIX] {
+    for prefix in [TERMS_INDEX_KEY_PREFIX, PARTY_INDEX_KEY_PREFIX] {
         visit_rows_with_prefix(kv, Table::Meta, prefix, &mut |key, _| {
             changes.rows.push((key.to_vec(), None));
             Ok(())
@@ -186,14 +187,21 @@ pub(super) fn rebuild_index_if_stale(kv: &dyn KvStore, batch: u64, limits: &Limi
         }
         Ok(())
     })?;
-    changes.add_allocations(find_allocation_terms(allocations, |position| stored_batch_at(kv, position), limits)?);
+    changes.add_allocations(find_allocation_terms(
+        allocations,
+        |position| stored_batch_containing(kv, position),
+        limits,
+    )?);
     let write_options = WriteOptions { estimated_bytes: changes.size_bytes(), ..WriteOptions::default() };
     kv.write(write_options, &|target| changes.write_to(batch, target))?;
     Ok(kv.sync()?)
 }
 
 /// Returns the batch that contains log position `position`, if that batch is still on disk.
-pub(super) fn stored_batch_at(kv: &dyn KvStore, position: Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault> {
+pub(super) fn stored_batch_containing(
+    kv: &dyn KvStore,
+    position: Sequence,
+) -> Result<Option<Arc<BatchRecord>>, StateFault> {
     let from = codec::head_key(position.plus(1), 0);
     let rows = kv.scan(Table::Heads, &[], &from, 1)?;
     let Some((key, _)) = rows.first() else { return Ok(None) };
@@ -227,7 +235,7 @@ pub(super) fn visit_rows_with_prefix(
     }
 }
 
-impl View<'_> {
+impl StateView<'_> {
     pub(super) fn open_proposals(
         &self,
         party: &Party,
@@ -266,7 +274,7 @@ impl View<'_> {
         limit: usize,
         limits: &Limits,
     ) -> Result<(BTreeSet<TermsId>, bool), StateFault> {
-        let prefix = build_key(&[PARTY_PREFIX, party.as_bytes()]);
+        let prefix = build_key(&[PARTY_INDEX_KEY_PREFIX, party.as_bytes()]);
         // Start the scan just past the last index row for the terms id `after`.
         let from = after.map_or_else(Vec::new, |after| build_key(&[&prefix, after.as_bytes(), &[u8::MAX; 33]]));
         let terms_id =
@@ -299,8 +307,8 @@ impl View<'_> {
                 terms.get_or_insert_with(|| Terms::clone(known));
             }
         }
-        let prefix = build_key(&[TERMS_PREFIX, terms_id.as_bytes()]);
-        let (stored, stored_terms) = self.store.load(ReadKey::Derived("proposal", prefix.clone()), move |kv| {
+        let prefix = build_key(&[TERMS_INDEX_KEY_PREFIX, terms_id.as_bytes()]);
+        let (stored, stored_terms) = self.store.load(ReadKey::DerivedValue("proposal", prefix.clone()), move |kv| {
             let rows = kv.scan(Table::Meta, &prefix, &[], ALLOCATIONS_PER_PROPOSAL_MAX)?;
             let ids: Option<Vec<_>> =
                 rows.iter().map(|(key, _)| key.last_chunk().copied().map(OutputId::from_bytes)).collect();

@@ -57,12 +57,12 @@ pub(super) fn find_allocation_terms(
 #[derive(Debug, Default)]
 pub(super) struct ProposalIndex {
     was_queried: bool,
-    /// The ids of all recently created allocations. They are indexed lazily: the first `indexed_count` have been
-    /// processed, skipping any that were already consumed.
+    /// The ids of all recently created allocations. They are indexed lazily: the first `indexed_allocation_count` have
+    /// been processed, skipping any that were already consumed.
     allocation_ids: Vec<OutputId>,
-    indexed_count: usize,
+    indexed_allocation_count: usize,
     terms_by_allocation: BTreeMap<(TermsId, OutputId), Arc<Terms>>,
-    terms_ids_by_party: BTreeSet<(Party, TermsId)>,
+    party_terms_pairs: BTreeSet<(Party, TermsId)>,
 }
 
 impl ProposalIndex {
@@ -82,26 +82,26 @@ impl ProposalIndex {
 
     /// Marks the index as queried. Returns the allocations that are not indexed yet, and the total number of
     /// allocations, which the caller passes to [`Self::index_allocations`] as `end`.
-    pub(super) fn begin_query(&mut self) -> (&[OutputId], usize) {
+    pub(super) fn mark_queried_and_list_unindexed(&mut self) -> (&[OutputId], usize) {
         self.was_queried = true;
-        (&self.allocation_ids[self.indexed_count..], self.allocation_ids.len())
+        (&self.allocation_ids[self.indexed_allocation_count..], self.allocation_ids.len())
     }
 
     /// Indexes the allocations in `found` by terms and by party, and marks the first `end` allocations as indexed.
     pub(super) fn index_allocations(&mut self, found: Vec<(LiveOutput, Arc<Terms>)>, end: usize) {
         for (output, terms) in found {
             let Contract::Allocation(locked) = output.contract else { continue };
-            self.terms_ids_by_party.extend(terms.parties().into_iter().map(|party| (party, locked.terms)));
+            self.party_terms_pairs.extend(terms.parties().into_iter().map(|party| (party, locked.terms)));
             self.terms_by_allocation.insert((locked.terms, output.id), terms);
         }
-        self.indexed_count = self.indexed_count.max(end);
+        self.indexed_allocation_count = self.indexed_allocation_count.max(end);
     }
 
     /// Returns up to `limit` ids of terms that involve `party`, starting after the id `after`.
     pub(super) fn terms_ids(&self, party: &Party, after: Option<TermsId>, limit: usize) -> Vec<TermsId> {
         let lowest = (*party, TermsId::from_bytes([0; 32]));
         let from = after.map_or(Bound::Included(lowest), |after| Bound::Excluded((*party, after)));
-        let terms_ids = self.terms_ids_by_party.range((from, Bound::Unbounded)).take_while(|(named, _)| named == party);
+        let terms_ids = self.party_terms_pairs.range((from, Bound::Unbounded)).take_while(|(named, _)| named == party);
         terms_ids.take(limit).map(|(_, terms)| *terms).collect()
     }
 

@@ -26,15 +26,18 @@ pub(super) const FIRST_STORED_BATCH_KEY: &[u8] = b"first-stored-batch";
 const DELETED_ROWS_MAX: usize = 40_000;
 /// The history tables whose rows can outlive the retention period, because provers still need them as evidence (see
 /// [`super::evidence`]).
-pub(super) const EVIDENCE_TABLES: [Table; 3] = [Table::Batches, Table::Heads, Table::Tiles];
+pub(super) const EVIDENCE_TABLES: [Table; 3] = [Table::Batches, Table::Heads, Table::MerkleTiles];
 
 /// The rows that a flush deletes.
-pub(super) struct Deletions {
+pub(super) struct PrunableRows {
     attestation_keys: Vec<Bytes>,
 }
 
-impl Deletions {
-    pub(super) fn find(kv: &dyn KvStore, retention: attestations::AttestationRetention) -> Result<Self, StateFault> {
+impl PrunableRows {
+    pub(super) fn collect_from_store(
+        kv: &dyn KvStore,
+        retention: attestations::AttestationRetention,
+    ) -> Result<Self, StateFault> {
         Ok(Self { attestation_keys: retention.prunable_keys(kv, DELETED_ROWS_MAX)? })
     }
 
@@ -57,7 +60,7 @@ impl Deletions {
 /// Tells the store that it may drop the history before batch `first_retained_key`, with two exceptions. Refunds and
 /// payment references are retained from log position `references_start`. Rows that provers need are retained from batch
 /// `evidence`.
-pub(super) fn expire_before(
+pub(super) fn expire_history_before(
     kv: &dyn KvStore,
     first_retained_key: FirstRetainedBatch,
     evidence: FirstRetainedBatch,
@@ -71,7 +74,7 @@ pub(super) fn expire_before(
         first_retained_keys(first_retained_key).into_iter().zip(first_retained_keys(evidence))
     {
         let first_retained_key = if EVIDENCE_TABLES.contains(&table) { history.min(evidence) } else { history };
-        kv.expire(table, RowExpiry::BeforeKey(first_retained_key))?;
+        kv.set_row_expiry(table, RowExpiry::BeforeKey(first_retained_key))?;
     }
     let is_old = move |key: &[u8], value: &[u8]| {
         if codec::is_refund_key(key) {
@@ -82,7 +85,7 @@ pub(super) fn expire_before(
             None => codec::read_transaction_location(value).is_some_and(|(position, _)| position < sequence),
         }
     };
-    Ok(kv.expire(Table::Transactions, RowExpiry::Predicate(Box::new(is_old)))?)
+    Ok(kv.set_row_expiry(Table::Transactions, RowExpiry::Predicate(Box::new(is_old)))?)
 }
 
 /// Returns the smallest key to retain in each table that is sorted by age, given the first retained batch.
@@ -93,7 +96,7 @@ pub(super) fn first_retained_keys(FirstRetainedBatch { batch, sequence }: FirstR
     [
         (Table::Batches, batch.to_be_bytes().to_vec()),
         (Table::Heads, codec::head_key(sequence, batch).to_vec()),
-        (Table::Tiles, tile.key().to_vec()),
+        (Table::MerkleTiles, tile.key().to_vec()),
         (Table::Spent, SpentKey::first_for_creator(sequence).encode().to_vec()),
     ]
 }

@@ -1,9 +1,9 @@
 //! Runs queries without reading the disk or decoding under the state lock, so that readers do not delay commits.
 //!
 //! A query may take several attempts. Each attempt runs under the lock, and sees the in-memory overlays and the results
-//! of earlier reads. If the attempt needs other data, it queues the read and fails with [`StateFault::ReadDeferred`].
-//! The queued reads then run without the lock. The first attempt that queues no read produces the result, which
-//! therefore reflects a single head.
+//! of earlier reads. If the attempt needs other data, it queues the read and fails with
+//! [`StateFault::RetryAfterDiskRead`]. The queued reads then run without the lock. The first attempt that queues no
+//! read produces the result, which therefore reflects a single head.
 //!
 //! Invariant: read results are reused only until a flush starts or finishes. Until then, the only stored rows that can
 //! change are expired rows and rows that an overlay shadows.
@@ -18,7 +18,7 @@ use ledger::Sequence;
 use seams::sync::Mutex;
 use storage::{KvStore, Table};
 
-use super::tables::View;
+use super::tables::StateView;
 use super::{LedgerState, MemoryState, StateFault};
 
 /// The maximum number of attempts at a query. The last attempt reads the disk under the state lock, so that the query
@@ -40,7 +40,7 @@ pub(super) enum ReadKey {
     Events(Sequence),
     /// A value that is computed from stored rows. The fields are a label for the kind of value, and the key of the
     /// rows.
-    Derived(&'static str, Vec<u8>),
+    DerivedValue(&'static str, Vec<u8>),
 }
 
 type ReadResult = Box<dyn Any + Send>;
@@ -51,7 +51,7 @@ type DeferredRead = Box<dyn FnOnce(&dyn KvStore) -> Result<ReadResult, StateFaul
 pub(super) struct QueryReads {
     /// The state version for which the cached reads are valid. It consists of a token for the in-memory changes, and
     /// whether the last flush had finished.
-    state_version: Option<(Arc<()>, bool)>,
+    cached_state_version: Option<(Arc<()>, bool)>,
     cached_results: HashMap<ReadKey, ReadResult>,
     pending_reads: Vec<(ReadKey, DeferredRead)>,
     is_last_attempt: bool,
@@ -59,8 +59,8 @@ pub(super) struct QueryReads {
 
 impl QueryReads {
     fn begin_attempt(&mut self, memory: &MemoryState, attempt: usize) {
-        let is_stored = memory.flushed_overlay.as_ref().is_none_or(|flushed| flushed.is_stored);
-        let before = self.state_version.replace((Arc::clone(&memory.overlay_version), is_stored));
+        let is_stored = memory.flushed_overlay.as_ref().is_none_or(|flushed| flushed.is_fully_written);
+        let before = self.cached_state_version.replace((Arc::clone(&memory.overlay_version), is_stored));
         let is_same = before.is_some_and(|(overlay_version, was_stored)| {
             Arc::ptr_eq(&overlay_version, &memory.overlay_version) && was_stored == is_stored
         });
@@ -86,8 +86,8 @@ impl<'a> StoreReader<'a> {
     }
 
     /// Runs `read`, which may access the disk or decode rows. Within a query, the first call for a `key` queues `read`
-    /// and returns [`StateFault::ReadDeferred`], and a retry returns the cached result. Results are cloned under the
-    /// state lock, so wrap large results in an [`Arc`].
+    /// and returns [`StateFault::RetryAfterDiskRead`], and a retry returns the cached result. Results are cloned under
+    /// the state lock, so wrap large results in an [`Arc`].
     pub(super) fn load<T: Clone + Send + 'static>(
         self,
         key: ReadKey,
@@ -101,7 +101,7 @@ impl<'a> StoreReader<'a> {
             return read(self.kv);
         }
         reads.pending_reads.push((key, Box::new(|kv| read(kv).map(|result| -> ReadResult { Box::new(result) }))));
-        Err(StateFault::ReadDeferred)
+        Err(StateFault::RetryAfterDiskRead)
     }
 
     pub(super) fn get(self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StateFault> {
@@ -141,7 +141,7 @@ pub(super) fn read_all<T>(reads: impl Iterator<Item = Result<T, StateFault>>) ->
 impl LedgerState {
     /// Runs a query against a consistent view of the state. The closure is called again after each set of deferred disk
     /// reads.
-    pub(super) fn query<R>(&self, attempt: impl Fn(&View<'_>) -> Result<R, StateFault>) -> Result<R, StateFault> {
+    pub(super) fn query<R>(&self, attempt: impl Fn(&StateView<'_>) -> Result<R, StateFault>) -> Result<R, StateFault> {
         self.query_with_cached_reads(&Mutex::default(), attempt)
     }
 
@@ -149,15 +149,15 @@ impl LedgerState {
     pub(super) fn query_with_cached_reads<R>(
         &self,
         reads: &Mutex<QueryReads>,
-        attempt: impl Fn(&View<'_>) -> Result<R, StateFault>,
+        attempt: impl Fn(&StateView<'_>) -> Result<R, StateFault>,
     ) -> Result<R, StateFault> {
         let mut attempt_count = 0;
         loop {
             attempt_count += 1;
-            let memory = self.read_memory();
+            let memory = self.read_lock_memory_state();
             reads.lock().begin_attempt(&memory, attempt_count);
             let result =
-                attempt(&View { store: StoreReader { kv: &*self.kv, query_reads: Some(reads) }, memory: &memory });
+                attempt(&StateView { store: StoreReader { kv: &*self.kv, query_reads: Some(reads) }, memory: &memory });
             drop(memory);
             let mut reads = reads.lock();
             if reads.pending_reads.is_empty() {
@@ -176,10 +176,10 @@ impl LedgerState {
     }
 
     /// Calls `compute` with a view that reads the disk directly instead of deferring reads. This is used to compute a
-    /// log entry's effects. Meanwhile, writers queue on `compute_lock` rather than on the state lock, so readers are
-    /// not blocked.
-    pub(super) fn with_direct_view<R>(&self, compute: impl FnOnce(View<'_>) -> R) -> R {
-        let _computing = self.compute_lock.lock();
-        compute(View { store: StoreReader::direct(&*self.kv), memory: &self.read_memory() })
+    /// log entry's effects. Meanwhile, writers queue on `effect_computation_lock` rather than on the state lock, so
+    /// readers are not blocked.
+    pub(super) fn with_direct_view<R>(&self, compute: impl FnOnce(StateView<'_>) -> R) -> R {
+        let _computing = self.effect_computation_lock.lock();
+        compute(StateView { store: StoreReader::direct(&*self.kv), memory: &self.read_lock_memory_state() })
     }
 }

@@ -14,7 +14,7 @@ impl LedgerState {
     /// The result differs from the record, or the store fails. The state must then be discarded.
     pub fn replay_batch(&self, record: &BatchRecord) -> Result<(), StateFault> {
         let (batch, log_time) = (record.head.batch, record.head.log_time);
-        let position = self.position().unwrap_or_default();
+        let position = self.applied_raft_position().unwrap_or_default();
         let is_same = if let Some(change) = &record.change {
             self.apply_configuration_change(change, ChangeSource::ReplayedBatch, log_time, position)?.head
                 == record.head
@@ -22,8 +22,12 @@ impl LedgerState {
             let effects = self.with_direct_view(|view| {
                 self.compute_bundle_effects(&view, &view.memory.core_metadata, &Serial, &admitted, log_time)
             })?;
-            let (result, _) =
-                self.write_memory().apply_bundle_effects(effects, record.bundle.clone(), log_time, &position);
+            let (result, _) = self.write_lock_memory_state().apply_bundle_effects(
+                effects,
+                record.bundle.clone(),
+                log_time,
+                &position,
+            );
             matches!(result, EntryResult::BundleApplied { batch: Some(redone), .. } if *redone == *record)
         } else {
             false
@@ -36,6 +40,6 @@ impl LedgerState {
 
     /// Stores a replayed attestation, if the ledger would accept it now.
     pub fn replay_attestation(&self, attestation: Vec<u8>) -> Result<(), StateFault> {
-        self.apply_attestation(attestation, self.position().unwrap_or_default()).map(drop)
+        self.apply_attestation(attestation, self.applied_raft_position().unwrap_or_default()).map(drop)
     }
 }

@@ -16,8 +16,8 @@ use seams::sync::Mutex;
 use storage::Table;
 
 use super::query::{QueryReads, ReadKey};
-use super::retained_references::{self, RetainedCommit};
-use super::tables::{self, View};
+use super::retained_references::{self, PrunedCommitSummary};
+use super::tables::{self, StateView};
 use super::{BatchRecord, CoreMetadata, LedgerState, StateFault, codec, proposals};
 
 /// The events of a transaction, and the head after its batch.
@@ -31,14 +31,14 @@ pub(super) struct CommitLocation {
     pub(super) batch: u64,
     /// The transaction's id and the number of its settlement event. Present only once the batch is due for pruning;
     /// before that, they are read from the batch.
-    pub(super) retained_commit: Option<RetainedCommit>,
+    pub(super) pruned_commit_summary: Option<PrunedCommitSummary>,
 }
 
 impl CommitLocation {
     pub(super) fn decode(row: &[u8]) -> Result<Self, StateFault> {
         let (sequence, batch) =
             codec::read_transaction_location(row).ok_or(StateFault::UnreadableRow("transactions"))?;
-        Ok(Self { sequence, batch, retained_commit: RetainedCommit::decode(row)? })
+        Ok(Self { sequence, batch, pruned_commit_summary: PrunedCommitSummary::decode(row)? })
     }
 }
 
@@ -46,13 +46,13 @@ impl LedgerState {
     /// Returns how long references are retained, in milliseconds of log time, or `None` for ever. Before protocol 7,
     /// this is the history retention period.
     pub fn reference_retention_ms(&self) -> Option<u64> {
-        let core = &self.read_memory().core_metadata;
+        let core = &self.read_lock_memory_state().core_metadata;
         core.reference_retention.as_ref().map_or(core.configuration.keep_history_ms, |references| references.keep_ms())
     }
 
     /// Returns the current head, and which references have been pruned as of that head.
-    pub fn pruned_references(&self) -> (Head, Option<ForgottenReferences>) {
-        self.read_memory().core_metadata.pruned_references()
+    pub fn head_and_pruned_references(&self) -> (Head, Option<ForgottenReferences>) {
+        self.read_lock_memory_state().core_metadata.head_and_pruned_references()
     }
 
     /// Looks up the settlement event that carries the party's `reference`. Returns the event and the head after its
@@ -93,11 +93,11 @@ impl LedgerState {
         reads: &Mutex<QueryReads>,
     ) -> Result<ReferenceStatus, StateFault> {
         self.query_with_cached_reads(reads, |view| {
-            let (head, pruned) = view.memory.core_metadata.pruned_references();
+            let (head, pruned) = view.memory.core_metadata.head_and_pruned_references();
             let mut status = ReferenceStatus::absent(head, pruned);
             status.found = view.event_by_reference(party, reference, &self.limits)?;
             if let Some((proposal, _)) = status.found.as_ref().filter(|(event, _)| event.kind == EventKind::Proposed) {
-                status.ended = view.closing_event(proposal, &self.limits)?;
+                status.ended = view.settlement_or_refund_event(proposal, &self.limits)?;
             }
             Ok(status)
         })
@@ -106,12 +106,12 @@ impl LedgerState {
     /// Returns the status of the reference attached to the most recent allocation of an open proposal.
     pub fn proposal_reference_status(&self, terms: &TermsId) -> Result<ReferenceStatus, StateFault> {
         self.query(|view| {
-            let (head, pruned) = view.memory.core_metadata.pruned_references();
+            let (head, pruned) = view.memory.core_metadata.head_and_pruned_references();
             let mut status = ReferenceStatus::absent(head, pruned);
             let allocations = view.open_proposal(terms, &self.limits)?.into_iter().flat_map(|open| open.allocations);
             let latest_allocation = allocations.map(|output| (output.place.sequence, output.origin.transaction)).max();
             if let Some((sequence, transaction)) =
-                latest_allocation.filter(|(it, _)| *it >= view.references_retained_from().sequence)
+                latest_allocation.filter(|(it, _)| *it >= view.reference_retention_start().sequence)
                 && let Some((events, head)) = view.events_at(transaction, sequence, &self.limits)?
             {
                 let mut proposal_events =
@@ -124,7 +124,7 @@ impl LedgerState {
     }
 
     /// The transaction that settled these terms.
-    pub fn settled_by(&self, terms: &TermsId) -> Result<Option<TransactionId>, StateFault> {
+    pub fn settling_transaction_id(&self, terms: &TermsId) -> Result<Option<TransactionId>, StateFault> {
         Ok(self.query(|view| view.find_settlement(terms, &self.limits))?.map(|(_, transaction, _)| transaction))
     }
 
@@ -135,30 +135,30 @@ impl LedgerState {
 }
 
 impl CoreMetadata {
-    fn pruned_references(&self) -> (Head, Option<ForgottenReferences>) {
-        (*self.commitments.head(), ForgottenReferences::before(self.references_retained_from()))
+    fn head_and_pruned_references(&self) -> (Head, Option<ForgottenReferences>) {
+        (*self.commitments.head(), ForgottenReferences::before(self.reference_retention_start()))
     }
 }
 
-impl View<'_> {
+impl StateView<'_> {
     /// Returns the point in the log from which payment and trade references are retained. It is the same on every
     /// replica, even if older rows are still on this node's disk.
-    pub(super) fn references_retained_from(&self) -> Mark {
+    pub(super) fn reference_retention_start(&self) -> Mark {
         if is_injected(InjectedBug::ReferencePrunedWithHistory) {
             return self.history_start();
         }
-        self.memory.core_metadata.references_retained_from()
+        self.memory.core_metadata.reference_retention_start()
     }
 
     /// Returns the parties to the trade that an allocation funds, by reading the trade's proposal event. If the
     /// proposal's batch was pruned, the event is found only if it has a payment reference that is still retained.
-    pub(super) fn retained_proposal_parties(
+    pub(super) fn trade_parties_for_allocation(
         &self,
         output: &ledger::view::LiveOutput,
         limits: &Limits,
     ) -> Result<Option<std::collections::BTreeSet<Party>>, StateFault> {
         let ledger::Contract::Allocation(locked) = &output.contract else { return Ok(None) };
-        if output.place.sequence < self.references_retained_from().sequence {
+        if output.place.sequence < self.reference_retention_start().sequence {
             return Ok(None);
         }
         let found = self.events_at(output.origin.transaction, output.place.sequence, limits)?;
@@ -169,22 +169,22 @@ impl View<'_> {
 
     /// Searches the recent in-memory changes for the transaction that committed `key`, which is the id of settlement
     /// terms or of a note (a payment reference or an asset description).
-    pub(super) fn recent_commit_location(&self, key: &TermsId) -> Option<CommitLocation> {
-        let key = codec::settlement_key(key);
+    pub(super) fn commit_location_in_memory(&self, key: &TermsId) -> Option<CommitLocation> {
+        let key = codec::settlement_row_key(key);
         let (sequence, batch) = *self.overlays().find_map(|overlay| overlay.transaction_locations.get(&key))?;
-        Some(CommitLocation { sequence, batch, retained_commit: None })
+        Some(CommitLocation { sequence, batch, pruned_commit_summary: None })
     }
 
     pub(super) fn commit_location(&self, key: &TermsId) -> Result<Option<CommitLocation>, StateFault> {
         let read_from_disk =
             || self.stored_transaction_row(key.as_bytes())?.map(|row| CommitLocation::decode(&row)).transpose();
-        let location = self.recent_commit_location(key).map_or_else(read_from_disk, |recent| Ok(Some(recent)))?;
-        Ok(location.filter(|location| location.sequence >= self.references_retained_from().sequence))
+        let location = self.commit_location_in_memory(key).map_or_else(read_from_disk, |recent| Ok(Some(recent)))?;
+        Ok(location.filter(|location| location.sequence >= self.reference_retention_start().sequence))
     }
 
     /// Returns the id of the transaction at this location, which must be within the reference retention period.
     pub(super) fn transaction_id_at(&self, location: CommitLocation) -> Result<TransactionId, StateFault> {
-        if let Some(retained_commit) = location.retained_commit {
+        if let Some(retained_commit) = location.pruned_commit_summary {
             return Ok(retained_commit.transaction);
         }
         let transaction =
@@ -213,7 +213,9 @@ impl View<'_> {
         limits: &Limits,
     ) -> Result<Option<(CommitLocation, TransactionId, u16)>, StateFault> {
         let Some(location) = self.commit_location(terms)? else { return Ok(None) };
-        if let Some(RetainedCommit { transaction, settlement_event_number: settled_event }) = location.retained_commit {
+        if let Some(PrunedCommitSummary { transaction, settlement_event_number: settled_event }) =
+            location.pruned_commit_summary
+        {
             return Ok(settled_event.map(|number| (location, transaction, number)));
         }
         // If the batch has been pruned, report the terms as not settled. A real settlement would have been handled
@@ -230,11 +232,11 @@ impl View<'_> {
             Some(recent) => Some(*recent),
             None => tables::read_refund(self.store, terms)?,
         };
-        Ok(refund.filter(|refund| refund.sequence >= self.references_retained_from().sequence))
+        Ok(refund.filter(|refund| refund.sequence >= self.reference_retention_start().sequence))
     }
 
     /// Returns the settlement or refund event that closed a proposal, or `None` if the proposal is still open.
-    fn closing_event(
+    fn settlement_or_refund_event(
         &self,
         proposal: &SettlementEvent,
         limits: &Limits,
@@ -276,12 +278,12 @@ impl View<'_> {
         sequence: Sequence,
         limits: &Limits,
     ) -> Result<Option<DecodedEvents>, StateFault> {
-        let mut recent = self.overlays().filter_map(|overlay| overlay.batch_at(sequence));
+        let mut recent = self.overlays().filter_map(|overlay| overlay.batch_containing(sequence));
         let batch = match recent.find(|batch| batch.record(sequence).is_some()) {
             Some(recent) => Some(recent),
             None => self
                 .store
-                .load(ReadKey::BatchAtPosition(sequence), move |kv| proposals::stored_batch_at(kv, sequence))?,
+                .load(ReadKey::BatchAtPosition(sequence), move |kv| proposals::stored_batch_containing(kv, sequence))?,
         };
         match batch {
             Some(batch) => self.decode_events(batch, sequence, *limits).map(Some),
@@ -295,7 +297,7 @@ impl View<'_> {
     /// Returns the events of the transaction at this location, and the head after its batch. If the batch was pruned,
     /// events without references may be missing.
     fn events_at_location(&self, location: CommitLocation, limits: &Limits) -> Result<DecodedEvents, StateFault> {
-        if let Some(retained_commit) = location.retained_commit {
+        if let Some(retained_commit) = location.pruned_commit_summary {
             return self.retained_events(retained_commit.transaction, location.sequence);
         }
         let batch = self.unpruned_batch(location.batch)?.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
@@ -314,7 +316,7 @@ impl View<'_> {
     }
 
     fn retained_events(&self, transaction: TransactionId, sequence: Sequence) -> Result<DecodedEvents, StateFault> {
-        let key = ReadKey::Derived("remnant events", sequence.get().to_be_bytes().to_vec());
+        let key = ReadKey::DerivedValue("remnant events", sequence.get().to_be_bytes().to_vec());
         self.store.load(key, move |kv| {
             retained_references::read_events(kv, transaction, sequence).map(|(events, head)| (events.into(), head))
         })

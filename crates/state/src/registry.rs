@@ -51,7 +51,7 @@ impl fmt::Display for Incarnation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct NodeStart {
     /// The number of times that the node has started on this disk, including this time.
-    pub number: u64,
+    pub start_count: u64,
     /// A random value that distinguishes two process starts that have the same start number because the disk was
     /// cloned.
     pub nonce: u64,
@@ -59,14 +59,14 @@ pub struct NodeStart {
 
 /// The history of node starts and the log length that a process found on its disk at startup.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct DiskLineage {
+pub struct DiskStartupHistory {
     /// The node's earlier process starts on this disk, oldest first. Starts that are older than the last start
     /// confirmed by the cluster are omitted.
     pub earlier_starts: Vec<NodeStart>,
     /// The start number and nonce of the current process.
     pub current_start: NodeStart,
     /// One past the index of the last Raft entry that was in the log or applied to the state at startup.
-    pub log_end: u64,
+    pub log_end_index: u64,
 }
 
 /// The registry's record of a member's disk, used to detect a rollback.
@@ -76,7 +76,7 @@ pub struct DiskRecord {
     pub latest_start: NodeStart,
     /// A lower bound on the length of the member's log. All entries before this index are committed, and the member has
     /// acknowledged them.
-    pub log_end: u64,
+    pub acknowledged_log_end_index: u64,
 }
 
 /// The reason why a member's disk is known to be a rolled-back or cloned copy.
@@ -87,12 +87,14 @@ pub enum StaleDisk {
     #[error("the disk has no record of the node's start number {0}")]
     MissingProcessStart(u64),
     /// The disk is a copy that is missing log entries that the member has acknowledged.
-    #[error("the disk holds {stored_count} log entries, but the node has acknowledged {acknowledged_count}")]
+    #[error(
+        "the disk holds {stored_entry_count} log entries, but the node has acknowledged {acknowledged_entry_count}"
+    )]
     LostEntries {
         /// The number of log entries on the disk, including purged entries.
-        stored_count: u64,
+        stored_entry_count: u64,
         /// The number of log entries that the member has acknowledged.
-        acknowledged_count: u64,
+        acknowledged_entry_count: u64,
     },
 }
 
@@ -102,18 +104,21 @@ impl DiskRecord {
     ///
     /// # Errors
     /// If the disk is an older copy, or a copy that has diverged.
-    pub fn check_not_rolled_back(&self, disk: &DiskLineage) -> Result<(), StaleDisk> {
-        let NodeStart { number, nonce } = self.latest_start;
+    pub fn check_not_rolled_back(&self, disk: &DiskStartupHistory) -> Result<(), StaleDisk> {
+        let NodeStart { start_count: number, nonce } = self.latest_start;
         let mut starts = disk.earlier_starts.iter().chain([&disk.current_start]);
-        let is_other = starts.any(|start| start.number == number && start.nonce != nonce);
-        if (is_other || disk.current_start.number < number) && !is_injected(InjectedBug::ProcessStartsUnchecked) {
+        let is_other = starts.any(|start| start.start_count == number && start.nonce != nonce);
+        if (is_other || disk.current_start.start_count < number) && !is_injected(InjectedBug::ProcessStartsUnchecked) {
             return Err(StaleDisk::MissingProcessStart(number));
         }
-        if disk.current_start.number > number
-            && disk.log_end < self.log_end
+        if disk.current_start.start_count > number
+            && disk.log_end_index < self.acknowledged_log_end_index
             && !is_injected(InjectedBug::AcknowledgedEntriesUnchecked)
         {
-            return Err(StaleDisk::LostEntries { stored_count: disk.log_end, acknowledged_count: self.log_end });
+            return Err(StaleDisk::LostEntries {
+                stored_entry_count: disk.log_end_index,
+                acknowledged_entry_count: self.acknowledged_log_end_index,
+            });
         }
         Ok(())
     }
@@ -138,7 +143,7 @@ pub struct RegistryUpdate {
     pub incarnation: Incarnation,
     /// The state of each member's disk, by node id: its history of process starts, and the number of log entries that
     /// the member has acknowledged.
-    pub disks_by_node: BTreeMap<u64, (DiskLineage, u64)>,
+    pub disk_history_and_log_end_by_node: BTreeMap<u64, (DiskStartupHistory, u64)>,
 }
 
 impl RegistryUpdate {
@@ -162,15 +167,21 @@ impl Registry {
 
     /// Records a member's disk. If two copies of a disk exist, the first to be registered wins, and the other then
     /// fails the check against the record.
-    fn register(&mut self, node: u64, disk: &DiskLineage, log_end: u64) {
-        let record = self.disks_by_node.entry(node).or_insert(DiskRecord { latest_start: disk.current_start, log_end });
+    fn register(&mut self, node: u64, disk: &DiskStartupHistory, log_end: u64) {
+        let record = self
+            .disks_by_node
+            .entry(node)
+            .or_insert(DiskRecord { latest_start: disk.current_start, acknowledged_log_end_index: log_end });
         if record.check_not_rolled_back(disk).is_ok() {
             assert!(
-                disk.current_start.number >= record.latest_start.number
+                disk.current_start.start_count >= record.latest_start.start_count
                     || is_injected(InjectedBug::ProcessStartsUnchecked),
                 "a record never returns to an earlier start"
             );
-            *record = DiskRecord { latest_start: disk.current_start, log_end: log_end.max(record.log_end) };
+            *record = DiskRecord {
+                latest_start: disk.current_start,
+                acknowledged_log_end_index: log_end.max(record.acknowledged_log_end_index),
+            };
         }
     }
 }
@@ -178,8 +189,8 @@ impl Registry {
 impl LedgerState {
     /// Returns the registry of the cluster's incarnation and its members' disks. Returns `None` before protocol 6, and
     /// until the first registry update is applied.
-    pub fn registry(&self) -> Option<Registry> {
-        self.read_memory().core_metadata.registry.clone()
+    pub fn disk_registry(&self) -> Option<Registry> {
+        self.read_lock_memory_state().core_metadata.disk_registry.clone()
     }
 
     /// Assigns a new incarnation (the cluster's unique random id) after a restore from a backup. Before protocol
@@ -198,8 +209,8 @@ impl LedgerState {
         progress: &dyn Fn(u64),
     ) -> Result<(), StateFault> {
         let restore_point = self.governed_settings().map(|_| self.compute_restore_point(progress)).transpose()?;
-        let mut memory = self.write_memory();
-        memory.advance_position(&position);
+        let mut memory = self.write_lock_memory_state();
+        memory.advance_raft_position(&position);
         memory.core_metadata.last_restore = restore_point;
         if let Some(coverage) = &mut memory.core_metadata.coverage {
             // Reset the archive's progress, because a restored ledger uses a new, empty backup repository.
@@ -208,21 +219,21 @@ impl LedgerState {
         if memory.core_metadata.configuration.protocol >= Protocol::REGISTRY
             && !is_injected(InjectedBug::IncarnationReused)
         {
-            memory.core_metadata.registry =
+            memory.core_metadata.disk_registry =
                 Some(Registry::new(incarnation, memory.core_metadata.commitments.head().batch));
         }
         drop(memory);
         self.flush()
     }
 
-    pub(super) fn update_registry(&self, update: &RegistryUpdate, position: &Bytes) -> AppliedEntry {
-        let mut memory = self.write_memory();
-        memory.advance_position(position);
+    pub(super) fn update_disk_registry(&self, update: &RegistryUpdate, position: &Bytes) -> AppliedEntry {
+        let mut memory = self.write_lock_memory_state();
+        memory.advance_raft_position(position);
         let head = *memory.core_metadata.commitments.head();
         if memory.core_metadata.configuration.protocol >= Protocol::REGISTRY {
             let registry =
-                memory.core_metadata.registry.get_or_insert_with(|| Registry::new(update.incarnation, head.batch));
-            for (node, (disk, log_end)) in &update.disks_by_node {
+                memory.core_metadata.disk_registry.get_or_insert_with(|| Registry::new(update.incarnation, head.batch));
+            for (node, (disk, log_end)) in &update.disk_history_and_log_end_by_node {
                 registry.register(*node, disk, *log_end);
             }
         }
@@ -236,19 +247,19 @@ mod tests {
 
     /// Builds a test disk history whose log has `log_end` entries. `starts` lists the process starts, each as its
     /// number and a letter for its nonce, such as `4a 5b`.
-    fn disk_lineage(starts: &str, log_end: u64) -> DiskLineage {
+    fn disk_lineage(starts: &str, log_end: u64) -> DiskStartupHistory {
         let start = |text: &str| match text.as_bytes() {
-            [number, letter] => NodeStart { number: u64::from(number - b'0'), nonce: u64::from(*letter) },
+            [number, letter] => NodeStart { start_count: u64::from(number - b'0'), nonce: u64::from(*letter) },
             _ => panic!("{text}"),
         };
         let mut earlier_starts: Vec<NodeStart> = starts.split(' ').map(start).collect();
         let start = earlier_starts.pop().expect("a disk has a start");
-        DiskLineage { earlier_starts, current_start: start, log_end }
+        DiskStartupHistory { earlier_starts, current_start: start, log_end_index: log_end }
     }
 
     #[test]
     fn a_disk_record_detects_rolled_back_and_diverged_disks() {
-        let record = DiskRecord { latest_start: disk_lineage("5a", 0).current_start, log_end: 100 };
+        let record = DiskRecord { latest_start: disk_lineage("5a", 0).current_start, acknowledged_log_end_index: 100 };
         let missed = Err(StaleDisk::MissingProcessStart(5));
         let table = [
             ("4a 5a", 20, Ok(())),
@@ -259,7 +270,7 @@ mod tests {
             ("4a 5b", 100, missed),
             ("4a 5b 6b 7b", 100, missed),
             ("1b", 0, missed),
-            ("5a 6b", 99, Err(StaleDisk::LostEntries { stored_count: 99, acknowledged_count: 100 })),
+            ("5a 6b", 99, Err(StaleDisk::LostEntries { stored_entry_count: 99, acknowledged_entry_count: 100 })),
         ];
         for (starts, log_end, expected) in table {
             assert_eq!(
@@ -278,7 +289,7 @@ mod tests {
         }
         assert_eq!(
             registry.disks_by_node.get(&3),
-            Some(&DiskRecord { latest_start: disk_lineage("2b", 0).current_start, log_end: 10 })
+            Some(&DiskRecord { latest_start: disk_lineage("2b", 0).current_start, acknowledged_log_end_index: 10 })
         );
     }
 
@@ -286,7 +297,7 @@ mod tests {
     fn the_encoding_of_an_update_is_fixed() {
         let update = RegistryUpdate {
             incarnation: Incarnation([7; 16]),
-            disks_by_node: [(3, (disk_lineage("1a 2b", 9), 10))].into(),
+            disk_history_and_log_end_by_node: [(3, (disk_lineage("1a 2b", 9), 10))].into(),
         };
         let golden = "06000000000000000003 07070707070707070707070707070707 01000000 0300000000000000 \
                       01000000 0100000000000000 6100000000000000 0200000000000000 6200000000000000 \

@@ -40,20 +40,20 @@ pub struct RestoreHold {
     pub restored_log_size: Sequence,
     /// The parties that stay blocked after the cluster reopens. Each party maps to the hashes of the signing policy
     /// changes that must commit again before it is unblocked.
-    pub blocked_parties: BTreeMap<Party, BTreeSet<Hash>>,
+    pub awaited_changes_by_blocked_party: BTreeMap<Party, BTreeSet<Hash>>,
 }
 
 impl RestoreHold {
     /// Returns whether the party is blocked after a restore, so that its keys must not be accepted.
     #[must_use]
     pub fn blocks_party(&self, party: &Party) -> bool {
-        self.blocks_all_parties || self.blocked_parties.contains_key(party)
+        self.blocks_all_parties || self.awaited_changes_by_blocked_party.contains_key(party)
     }
 
     /// Returns whether this signing policy change must commit before its party is unblocked.
     #[must_use]
-    pub fn awaits_change(&self, change: &PolicyChange) -> bool {
-        self.blocked_parties.get(&change.party).is_some_and(|awaited| awaited.contains(&change.hash()))
+    pub fn awaits_policy_change(&self, change: &PolicyChange) -> bool {
+        self.awaited_changes_by_blocked_party.get(&change.party).is_some_and(|awaited| awaited.contains(&change.hash()))
     }
 }
 
@@ -64,7 +64,7 @@ pub enum RestoreHoldUpdate {
     /// blocked.
     AwaitPolicyChange(Box<PolicyChange>),
     /// Opens the cluster to all parties that are not individually blocked.
-    Resume {
+    ReopenCluster {
         /// The parties to unblock immediately, without waiting for their lost signing policy changes to be committed
         /// again.
         parties_to_unblock: Vec<Party>,
@@ -88,20 +88,21 @@ impl RestoreHoldUpdate {
 impl CoreMetadata {
     fn block_party_until_committed(&mut self, change: &PolicyChange) {
         if let Some(hold) = self.restore_hold.as_mut().filter(|hold| hold.blocks_party(&change.party)) {
-            Arc::make_mut(hold).blocked_parties.entry(change.party).or_default().insert(change.hash());
+            Arc::make_mut(hold).awaited_changes_by_blocked_party.entry(change.party).or_default().insert(change.hash());
         }
     }
 
     /// Records that a signing policy change lost in a restore has committed again, and unblocks its party if no other
     /// lost change remains.
     pub(super) fn record_reapplied_change(&mut self, change: &PolicyChange) {
-        let Some(hold) = self.restore_hold.as_mut().filter(|hold| hold.awaits_change(change)).map(Arc::make_mut) else {
+        let Some(hold) = self.restore_hold.as_mut().filter(|hold| hold.awaits_policy_change(change)).map(Arc::make_mut)
+        else {
             return;
         };
-        let awaited_changes = hold.blocked_parties.entry(change.party).or_default();
+        let awaited_changes = hold.awaited_changes_by_blocked_party.entry(change.party).or_default();
         awaited_changes.remove(&change.hash());
         if awaited_changes.is_empty() {
-            hold.blocked_parties.remove(&change.party);
+            hold.awaited_changes_by_blocked_party.remove(&change.party);
         }
     }
 }
@@ -109,11 +110,11 @@ impl CoreMetadata {
 impl LedgerState {
     /// Returns the restrictions on parties after a restore, or `None` if the cluster is open and no party is blocked.
     pub fn restore_hold(&self) -> Option<Arc<RestoreHold>> {
-        self.read_memory()
+        self.read_lock_memory_state()
             .core_metadata
             .restore_hold
             .as_ref()
-            .filter(|hold| hold.blocks_all_parties || !hold.blocked_parties.is_empty())
+            .filter(|hold| hold.blocks_all_parties || !hold.awaited_changes_by_blocked_party.is_empty())
             .cloned()
     }
 
@@ -135,11 +136,11 @@ impl LedgerState {
             restored_log_size: head.size,
             ..RestoreHold::default()
         });
-        self.write_memory().core_metadata.restore_hold =
+        self.write_lock_memory_state().core_metadata.restore_hold =
             Some(Arc::new(RestoreHold { blocks_all_parties: true, ..hold }));
         for change in lost_changes {
             if !self.has_committed(change)? {
-                self.write_memory().core_metadata.block_party_until_committed(change);
+                self.write_lock_memory_state().core_metadata.block_party_until_committed(change);
             }
         }
         Ok(())
@@ -165,15 +166,15 @@ impl LedgerState {
         position: &Bytes,
     ) -> Result<AppliedEntry, StateFault> {
         let is_outdated = matches!(update, RestoreHoldUpdate::AwaitPolicyChange(change) if self.has_committed(change)?);
-        let mut memory = self.write_memory();
-        memory.advance_position(position);
+        let mut memory = self.write_lock_memory_state();
+        memory.advance_raft_position(position);
         match update {
             RestoreHoldUpdate::AwaitPolicyChange(_) if is_outdated => {}
             RestoreHoldUpdate::AwaitPolicyChange(change) => memory.core_metadata.block_party_until_committed(change),
-            RestoreHoldUpdate::Resume { parties_to_unblock: unblock } => {
+            RestoreHoldUpdate::ReopenCluster { parties_to_unblock: unblock } => {
                 if let Some(hold) = memory.core_metadata.restore_hold.as_mut().map(Arc::make_mut) {
                     hold.blocks_all_parties = false;
-                    hold.blocked_parties.retain(|party, _| !unblock.contains(party));
+                    hold.awaited_changes_by_blocked_party.retain(|party, _| !unblock.contains(party));
                 }
             }
         }

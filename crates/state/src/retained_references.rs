@@ -2,7 +2,7 @@
 //!
 //! | Key in `Transactions` | Value |
 //! |---|---|
-//! | id of a note or of settled terms (replaces its earlier row) | log position, batch, [`RETAINED_ROW_TAG`], [`RetainedCommit`] |
+//! | id of a note or of settled terms (replaces its earlier row) | log position, batch, [`RETAINED_ROW_TAG`], [`PrunedCommitSummary`] |
 //! | [`EVENT_PREFIX`], log position, number | an event that has a reference or returns funds |
 //! | [`HEAD_PREFIX`], the last log position in a batch with such a row | the head after that batch |
 //!
@@ -40,29 +40,29 @@ const RETAINED_ROW_TAG: u8 = Protocol::REFERENCES.number();
 /// The record that remains of a settlement or a note (a payment reference or an asset description) after its batch is
 /// pruned. It identifies the transaction that committed it.
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
-pub(super) struct RetainedCommit {
+pub(super) struct PrunedCommitSummary {
     pub(super) transaction: TransactionId,
     /// The number of the settlement event within the transaction, or `None` if this record is for a note instead of a
     /// settlement.
     pub(super) settlement_event_number: Option<u16>,
 }
 
-impl RetainedCommit {
+impl PrunedCommitSummary {
     /// Decodes a row of the `Transactions` table. Returns `None` if the row is not a retained reference.
     pub(super) fn decode(row: &[u8]) -> Result<Option<Self>, StateFault> {
-        let retained_commit = retained_commit_bytes(row).map(Self::try_from_slice);
+        let retained_commit = pruned_commit_summary_bytes(row).map(Self::try_from_slice);
         retained_commit.transpose().map_err(|_reason| StateFault::UnreadableRow("transactions (remnant)"))
     }
 }
 
-fn retained_commit_bytes(row: &[u8]) -> Option<&[u8]> {
-    row.get(codec::LOCATION_BYTES..)?.strip_prefix(&[RETAINED_ROW_TAG])
+fn pruned_commit_summary_bytes(row: &[u8]) -> Option<&[u8]> {
+    row.get(codec::TRANSACTION_LOCATION_BYTES..)?.strip_prefix(&[RETAINED_ROW_TAG])
 }
 
 /// The stored form of a retained event, which omits the transaction id and the log position.
 #[derive(BorshSerialize, BorshDeserialize)]
 struct EventRow {
-    number: u16,
+    index_in_transaction: u16,
     kind: EventKind,
     terms: Option<TermsId>,
     legs: Vec<Leg>,
@@ -89,10 +89,10 @@ impl From<Mark> for FirstRetainedBatch {
 #[derive(Debug)]
 pub(super) struct RetainedReferences {
     /// The rows to write, as (log position, key, value).
-    rows: Vec<(Sequence, Vec<u8>, Vec<u8>)>,
-    /// The first batch from which `rows` were extracted.
-    first_batch: FirstRetainedBatch,
-    next_batch: FirstRetainedBatch,
+    rows_to_write: Vec<(Sequence, Vec<u8>, Vec<u8>)>,
+    /// The first batch from which `rows_to_write` were extracted.
+    first_extracted_batch: FirstRetainedBatch,
+    next_batch_to_extract: FirstRetainedBatch,
 }
 
 impl RetainedReferences {
@@ -100,19 +100,23 @@ impl RetainedReferences {
     ///
     /// The work per flush is limited to twice the size of the flushed batches, plus a fixed allowance, so a large
     /// backlog is cleared gradually.
-    pub(super) fn extract(state: &LedgerState) -> Result<Self, StateFault> {
+    pub(super) fn extract_from_prunable_batches(state: &LedgerState) -> Result<Self, StateFault> {
         let (references_start, history_start, written_bytes) = {
-            let memory = state.read_memory();
+            let memory = state.read_lock_memory_state();
             let core = memory.metadata_for_next_flush();
-            (core.references_retained_from(), core.history.beginning(), memory.current_overlay.size_bytes())
+            (
+                core.reference_retention_start(),
+                core.retained_history.beginning(),
+                memory.current_overlay.size_bytes(),
+            )
         };
         let mut retained_references =
             Self::resume_from(state.kv.get(Table::Meta, FIRST_RETAINED_BATCH_KEY)?.as_deref(), references_start)?;
         let (mut bytes, bytes_max) = (0, 2 * written_bytes + state.flush_thresholds.bytes / 2);
-        while retained_references.next_batch.batch < history_start.batch && bytes <= bytes_max {
-            let batch = state.query(|view| view.unpruned_batch(retained_references.next_batch.batch))?;
+        while retained_references.next_batch_to_extract.batch < history_start.batch && bytes <= bytes_max {
+            let batch = state.query(|view| view.unpruned_batch(retained_references.next_batch_to_extract.batch))?;
             let batch = batch.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
-            let references = state.read_memory().core_metadata.reference_retention.clone();
+            let references = state.read_lock_memory_state().core_metadata.reference_retention.clone();
             let settled_at =
                 |key: &TermsId| Ok(state.query(|view| view.commit_location(key))?.map(|location| location.sequence));
             retained_references.add_batch(&batch, references.as_ref(), &settled_at, &state.limits)?;
@@ -127,12 +131,12 @@ impl RetainedReferences {
         let stored_boundary = stored_boundary.map(FirstRetainedBatch::try_from_slice).transpose();
         let stored_boundary = stored_boundary.map_err(|_reason| StateFault::UnreadableRow("meta/first-whole-batch"))?;
         let first_batch = stored_boundary.unwrap_or(references_start.into()).max(references_start.into());
-        Ok(Self { rows: Vec::new(), first_batch, next_batch: first_batch })
+        Ok(Self { rows_to_write: Vec::new(), first_extracted_batch: first_batch, next_batch_to_extract: first_batch })
     }
 
     /// Discards the collected rows, so that a later flush extracts them again.
     pub(super) fn defer_to_next_flush(self) -> Self {
-        Self { rows: Vec::new(), next_batch: self.first_batch, ..self }
+        Self { rows_to_write: Vec::new(), next_batch_to_extract: self.first_extracted_batch, ..self }
     }
 
     /// Extracts the reference and event rows of the next batch. `settled_at` returns the log position at which the
@@ -144,7 +148,7 @@ impl RetainedReferences {
         settled_at: &dyn Fn(&TermsId) -> Result<Option<Sequence>, StateFault>,
         limits: &Limits,
     ) -> Result<(), StateFault> {
-        let (head, rows_before) = (&batch.head, self.rows.len());
+        let (head, rows_before) = (&batch.head, self.rows_to_write.len());
         // If the batch was applied before reference retention was activated, retain only the settlements that are
         // already indexed. Terms that settled before protocol version 4 were never indexed, and must stay unindexed.
         let is_after_activation = references.is_some_and(|it| head.batch > it.made_after_batch());
@@ -159,24 +163,25 @@ impl RetainedReferences {
                 if settled_event.is_some() && !is_after_activation && settled_at(&key)? != Some(sequence) {
                     continue;
                 }
-                let mut row = [codec::encode_location(sequence, head.batch).as_slice(), &[RETAINED_ROW_TAG]].concat();
+                let mut row =
+                    [codec::encode_transaction_location(sequence, head.batch).as_slice(), &[RETAINED_ROW_TAG]].concat();
                 append_canonical_bytes(
                     &mut row,
-                    &RetainedCommit { transaction: record.transaction, settlement_event_number: settled_event },
+                    &PrunedCommitSummary { transaction: record.transaction, settlement_event_number: settled_event },
                 );
-                self.rows.push((sequence, key.as_bytes().to_vec(), row));
+                self.rows_to_write.push((sequence, key.as_bytes().to_vec(), row));
             }
             for event in events.into_iter().filter(|event| !event.references.is_empty() || is_refund(event)) {
                 let SettlementEvent { number, kind, terms, legs, nonce, allocations, references, .. } = event;
-                let row = EventRow { number, kind, terms, legs, nonce, allocations, references };
+                let row = EventRow { index_in_transaction: number, kind, terms, legs, nonce, allocations, references };
                 let key = [row_key(EVENT_PREFIX, sequence).as_slice(), &number.to_be_bytes()].concat();
-                self.rows.push((sequence, key, canonical_bytes(&row)));
+                self.rows_to_write.push((sequence, key, canonical_bytes(&row)));
             }
         }
-        if let Some((last, ..)) = self.rows.get(rows_before..).and_then(<[_]>::last) {
-            self.rows.push((*last, row_key(HEAD_PREFIX, *last), canonical_bytes(head)));
+        if let Some((last, ..)) = self.rows_to_write.get(rows_before..).and_then(<[_]>::last) {
+            self.rows_to_write.push((*last, row_key(HEAD_PREFIX, *last), canonical_bytes(head)));
         }
-        self.next_batch = FirstRetainedBatch { batch: head.batch + 1, sequence: head.size };
+        self.next_batch_to_extract = FirstRetainedBatch { batch: head.batch + 1, sequence: head.size };
         Ok(())
     }
 
@@ -185,27 +190,27 @@ impl RetainedReferences {
     pub(super) fn write_to(&self, references_start: Mark, changes: &mut dyn KvChanges) {
         // Skip the references that were pruned after these rows were collected, because a party may have reused them
         // since.
-        for (_, key, row) in self.rows.iter().filter(|(sequence, ..)| *sequence >= references_start.sequence) {
+        for (_, key, row) in self.rows_to_write.iter().filter(|(sequence, ..)| *sequence >= references_start.sequence) {
             changes.put(Table::Transactions, key, row);
         }
-        if self.next_batch > references_start.into() {
-            changes.put(Table::Meta, FIRST_RETAINED_BATCH_KEY, &canonical_bytes(&self.next_batch));
+        if self.next_batch_to_extract > references_start.into() {
+            changes.put(Table::Meta, FIRST_RETAINED_BATCH_KEY, &canonical_bytes(&self.next_batch_to_extract));
         }
     }
 
     /// Returns the first batch that must remain on disk once the extracted reference rows are durable.
     pub(super) fn first_retained_batch(&self, references_start: Mark) -> FirstRetainedBatch {
-        self.next_batch.max(references_start.into())
+        self.next_batch_to_extract.max(references_start.into())
     }
 
     /// Returns the 32-byte ids among the extracted rows' keys, for adding to the Bloom filter of stored ids.
-    pub(super) fn ids(&self) -> impl Iterator<Item = &[u8; 32]> {
-        self.rows.iter().filter_map(|(_, key, _)| key.as_slice().try_into().ok())
+    pub(super) fn ids_for_bloom_filter(&self) -> impl Iterator<Item = &[u8; 32]> {
+        self.rows_to_write.iter().filter_map(|(_, key, _)| key.as_slice().try_into().ok())
     }
 
     /// Size of the rows and their keys, in bytes.
     pub(super) fn size_bytes(&self) -> usize {
-        self.rows.iter().map(|(_, key, row)| key.len() + row.len()).sum()
+        self.rows_to_write.iter().map(|(_, key, row)| key.len() + row.len()).sum()
     }
 }
 
@@ -217,7 +222,9 @@ fn row_key(prefix: &[u8; 16], sequence: Sequence) -> Vec<u8> {
 pub(super) fn retained_row_log_position(key: &[u8], value: &[u8]) -> Option<Sequence> {
     match key.strip_prefix(EVENT_PREFIX).or_else(|| key.strip_prefix(HEAD_PREFIX)) {
         Some(rest) => Some(Sequence::new(u64::from_be_bytes(*rest.first_chunk()?))),
-        None => retained_commit_bytes(value).and(codec::read_transaction_location(value)).map(|(position, _)| position),
+        None => pruned_commit_summary_bytes(value)
+            .and(codec::read_transaction_location(value))
+            .map(|(position, _)| position),
     }
 }
 
@@ -238,7 +245,7 @@ pub(super) fn read_events(
     sequence: Sequence,
 ) -> Result<(Vec<SettlementEvent>, Head), StateFault> {
     let event = |row: &[u8]| {
-        let EventRow { number, kind, terms, legs, nonce, allocations, references } =
+        let EventRow { index_in_transaction: number, kind, terms, legs, nonce, allocations, references } =
             EventRow::try_from_slice(row).map_err(|_reason| StateFault::UnreadableRow("transactions (event)"))?;
         Ok(SettlementEvent { transaction, sequence, number, kind, terms, legs, nonce, allocations, references })
     };

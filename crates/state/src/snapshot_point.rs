@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ledger::governance::RestorePoint;
 use ledger::protocol::Protocol;
-use storage::{DetachedContent, SnapshotSource};
+use storage::{InitialTableContent, SnapshotSource};
 
 use super::overlay::Overlay;
 use super::{CoreMetadata, LedgerState, MemoryState, StateExport, StateFault, StatePart};
@@ -28,7 +28,7 @@ pub(super) struct FrozenChanges {
 impl MemoryState {
     /// Takes the current in-memory changes so that they can be flushed, and starts an empty overlay for later changes.
     pub(super) fn freeze_current_overlay(&mut self) -> FrozenChanges {
-        let successor = self.current_overlay.create_successor(&self.core_metadata.history);
+        let successor = self.current_overlay.create_successor(&self.core_metadata.retained_history);
         FrozenChanges {
             changes: std::mem::replace(&mut self.current_overlay, successor),
             core_metadata: self.core_metadata.clone(),
@@ -45,7 +45,7 @@ impl LedgerState {
     /// Marks a snapshot point, so that the next flush exports the state as it is now. Does nothing on a ledger without
     /// governors, or while an earlier export is pending.
     pub fn mark_snapshot_point(&self) {
-        let mut memory = self.write_memory();
+        let mut memory = self.write_lock_memory_state();
         if memory.frozen_changes.is_none() && memory.core_metadata.governance.is_some() {
             memory.frozen_changes = Some(memory.freeze_current_overlay());
         }
@@ -53,7 +53,7 @@ impl LedgerState {
 
     /// Returns whether a state export is waiting for the next flush.
     pub fn has_pending_export(&self) -> bool {
-        self.read_memory().frozen_changes.is_some()
+        self.read_lock_memory_state().frozen_changes.is_some()
     }
 
     /// Creates the pending state export, or waits for the flush that is creating it.
@@ -63,30 +63,30 @@ impl LedgerState {
     }
 
     /// Returns the retained state exports, oldest first.
-    pub fn exports(&self) -> Vec<Arc<StateExport>> {
-        self.exports.lock().iter().cloned().collect()
+    pub fn retained_exports(&self) -> Vec<Arc<StateExport>> {
+        self.retained_exports.lock().iter().cloned().collect()
     }
 
     /// Discards all state exports to free their disk space.
     pub fn drop_exports(&self) {
-        let exports = std::mem::take(&mut *self.exports.lock());
+        let exports = std::mem::take(&mut *self.retained_exports.lock());
         drop(exports);
     }
 
     /// Creates and retains an export from one of this node's stored snapshots.
     pub fn export_snapshot(&self, snapshot: &dyn SnapshotSource) -> Result<(), StateFault> {
-        self.open_export(DetachedContent::Checkpoint(snapshot)).map(|export| self.retain_export(export))
+        self.open_export(InitialTableContent::Checkpoint(snapshot)).map(|export| self.retain_export(export))
     }
 
     /// Creates and retains an export of the current state, whether or not the ledger has governors.
-    pub fn export_current(&self) -> Result<(), StateFault> {
+    pub fn export_current_state(&self) -> Result<(), StateFault> {
         self.flush_and_export().map(|export| self.retain_export(export))
     }
 
     fn flush_and_export(&self) -> Result<StateExport, StateFault> {
         self.flush()?;
         let _no_flush = self.acquire_flush_lock_urgently();
-        self.open_export(DetachedContent::Current)
+        self.open_export(InitialTableContent::CurrentStoreRows)
     }
 
     /// Computes the ledger head and state hash that the governors sign to approve a restore. Reads the whole state,
@@ -98,17 +98,17 @@ impl LedgerState {
             if let Some(hashes) = export.hashes() {
                 return Ok(RestorePoint::new(export.head(), hashes[&StatePart::Ledger]));
             }
-            bytes += export.advance_hashing()?;
+            bytes += export.advance_chunk_hashing()?;
             progress(bytes);
         }
     }
 
-    pub(super) fn open_export(&self, content: DetachedContent<'_>) -> Result<StateExport, StateFault> {
+    pub(super) fn open_export(&self, content: InitialTableContent<'_>) -> Result<StateExport, StateFault> {
         StateExport::open(self.kv.create_detached_tables(content)?, &self.identity, self.limits)
     }
 
     pub(super) fn retain_export(&self, export: StateExport) {
-        let mut exports = self.exports.lock();
+        let mut exports = self.retained_exports.lock();
         exports.push_back(Arc::new(export));
         let oldest = (exports.len() > EXPORTS_MAX).then(|| exports.pop_front());
         // Release the lock before dropping the oldest export, because removing its files is slow.

@@ -17,23 +17,23 @@ pub(super) struct SpentOutputs {
 #[derive(Debug, Default)]
 struct SpentIndex {
     /// The number of spent outputs that have been indexed so far.
-    indexed_count: usize,
+    indexed_output_count: usize,
     /// The index of each output in the list of spent outputs. The key is the creating transaction's log position, with
     /// the output's index and id prefix.
-    positions: HashMap<(Sequence, SpentOutputRef), usize>,
+    list_index_by_output: HashMap<(Sequence, SpentOutputRef), usize>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct SpentOutput {
-    creator_position: Sequence,
-    spender_position: Sequence,
+    creator_log_position: Sequence,
+    spender_log_position: Sequence,
     output_ref: SpentOutputRef,
     spender_id: TransactionId,
 }
 
 impl SpentOutput {
     const fn key(&self) -> SpentKey {
-        SpentKey::new(self.creator_position, self.output_ref.index, self.spender_position)
+        SpentKey::new(self.creator_log_position, self.output_ref.output_index, self.spender_log_position)
     }
 }
 
@@ -55,8 +55,8 @@ impl SpentOutputs {
             while records.next_if(|record| record.sequence < consumed.spender).is_some() {}
             let spender = records.peek().filter(|record| record.sequence == consumed.spender);
             self.outputs.push(SpentOutput {
-                creator_position: consumed.output.place.sequence,
-                spender_position: consumed.spender,
+                creator_log_position: consumed.output.place.sequence,
+                spender_log_position: consumed.spender,
                 output_ref: SpentOutputRef::new(consumed.output.place.index, &consumed.output.id),
                 spender_id: spender.expect("outputs are consumed in the order of the batch").transaction,
             });
@@ -66,9 +66,10 @@ impl SpentOutputs {
     /// Returns the transaction that spent output `index` of the transaction at log position `creator`, if this list
     /// records the spend.
     pub(super) fn find_spender(&self, creator: Sequence, index: u16, id: &OutputId) -> Option<TransactionId> {
-        let SpentIndex { indexed_count, positions } = &mut *self.index.lock();
+        let SpentIndex { indexed_output_count: indexed_count, list_index_by_output: positions } =
+            &mut *self.index.lock();
         for (position, output) in self.outputs.iter().enumerate().skip(*indexed_count) {
-            positions.entry((output.creator_position, output.output_ref)).or_insert(position);
+            positions.entry((output.creator_log_position, output.output_ref)).or_insert(position);
         }
         *indexed_count = self.outputs.len();
         positions.get(&(creator, SpentOutputRef::new(index, id))).map(|position| self.outputs[*position].spender_id)
@@ -76,7 +77,8 @@ impl SpentOutputs {
 
     /// Emits, in key order, the `Spent` table's rows for outputs created at log position `first` or later.
     pub(super) fn emit_rows(&self, first: Sequence, emit: &mut dyn FnMut(&[u8], &[u8])) {
-        let retained_outputs = self.outputs.iter().enumerate().filter(|(_, output)| output.creator_position >= first);
+        let retained_outputs =
+            self.outputs.iter().enumerate().filter(|(_, output)| output.creator_log_position >= first);
         let mut order: Vec<(SpentKey, usize)> =
             retained_outputs.map(|(position, output)| (output.key(), position)).collect();
         order.sort_unstable();

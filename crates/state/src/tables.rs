@@ -45,7 +45,7 @@ pub(super) const LAST_RESTORE_KEY: &[u8] = b"restored";
 /// The `Meta` key of the row that records which old batches are retained as evidence for provers.
 pub(super) const EVIDENCE_RETENTION_KEY: &[u8] = b"evidence";
 /// The `Meta` key of the setting that allows batches to be pruned before the provers have attested them.
-const PRUNE_UNATTESTED_KEY: &[u8] = b"prune-unattested";
+const PRUNE_UNATTESTED_SETTING_KEY: &[u8] = b"prune-unattested";
 /// The `Meta` key of the row that records which batches have been proved and archived.
 pub(super) const COVERAGE_KEY: &[u8] = b"coverage";
 /// The key in the `Meta` table of two settings: which unproved batches the operator has acknowledged, and whether
@@ -68,7 +68,7 @@ pub(super) fn read_core_metadata_with(
     };
     let mut core = CoreMetadata::decode(&row).ok_or(StateFault::UnreadableRow("meta/core"))?;
     let registry = meta(REGISTRY_KEY)?.map(|row| Registry::try_from_slice(&row));
-    core.registry = registry.transpose().map_err(|_reason| StateFault::UnreadableRow("meta/registry"))?;
+    core.disk_registry = registry.transpose().map_err(|_reason| StateFault::UnreadableRow("meta/registry"))?;
     if (Protocol::REFERENCES..=Protocol::NEWEST).contains(&core.configuration.protocol) {
         let references = meta(REFERENCE_RETENTION_KEY)?.and_then(|row| ReferenceMemory::try_from_slice(&row).ok());
         core.reference_retention = Some(references.ok_or(StateFault::UnreadableRow("meta/references"))?);
@@ -81,11 +81,11 @@ pub(super) fn read_core_metadata_with(
     if (Protocol::PRUNING_WAITS..=Protocol::NEWEST).contains(&core.configuration.protocol) {
         let evidence = meta(EVIDENCE_RETENTION_KEY)?.and_then(|row| borsh::from_slice(&row).ok());
         core.evidence_retention = Some(evidence.ok_or(StateFault::UnreadableRow("meta/evidence"))?);
-        let is_allowed = meta(PRUNE_UNATTESTED_KEY)?.and_then(|row| borsh::from_slice(&row).ok());
+        let is_allowed = meta(PRUNE_UNATTESTED_SETTING_KEY)?.and_then(|row| borsh::from_slice(&row).ok());
         core.may_prune_unattested_batches = is_allowed.ok_or(StateFault::UnreadableRow("meta/prune-unattested"))?;
     }
     if (Protocol::POLICIES..=Protocol::NEWEST).contains(&core.configuration.protocol) {
-        let summary = meta(policies::SUMMARY_KEY)?.and_then(|row| borsh::from_slice(&row).ok());
+        let summary = meta(policies::POLICY_SUMMARY_ROW_KEY)?.and_then(|row| borsh::from_slice(&row).ok());
         core.policy_summary = Some(summary.ok_or(StateFault::PoliciesCorrupt("their digest is missing"))?);
     }
     if (Protocol::COVERAGE..=Protocol::NEWEST).contains(&core.configuration.protocol) {
@@ -98,7 +98,7 @@ pub(super) fn read_core_metadata_with(
     core.restore_hold = hold.transpose().map_err(|_reason| StateFault::UnreadableRow("meta/restore-hold"))?;
     let head = core.commitments.head();
     if (head.cluster, head.group) != (identity.cluster, identity.group) {
-        return Err(StateFault::OtherLedger);
+        return Err(StateFault::SnapshotFromOtherLedger);
     }
     Ok(core)
 }
@@ -107,7 +107,7 @@ pub(super) fn read_core_metadata_with(
 const ROWS_PER_SCAN: usize = 4_096;
 
 /// Checks that the digest and count of the stored unspent outputs match those that the head commits to.
-pub(super) fn check_unspent(kv: &dyn KvStore, core: &CoreMetadata) -> Result<(), StateFault> {
+pub(super) fn verify_unspent_set_digest(kv: &dyn KvStore, core: &CoreMetadata) -> Result<(), StateFault> {
     let head = core.commitments.head();
     let (mut digest, mut rows) = (UnspentDigest::default(), 0);
     let mut from = Vec::new();
@@ -183,7 +183,7 @@ pub(super) fn emit_overlay_rows(overlay: &Overlay, core: &CoreMetadata, changes:
         false => changes.delete(Table::Owners, key.as_bytes()),
     });
     drop(unspent);
-    let history_start = core.history.beginning();
+    let history_start = core.retained_history.beginning();
     // Omit spent outputs whose creating transaction was pruned, because their spenders are never looked up.
     overlay.spent_outputs.emit_rows(history_start.sequence, &mut |key, row| changes.put(Table::Spent, key, row));
     emit_transactions(overlay, changes);
@@ -205,13 +205,13 @@ pub(super) fn emit_overlay_rows(overlay: &Overlay, core: &CoreMetadata, changes:
         changes.put(Table::Heads, &codec::head_key(*size, *number), root);
     }
     for (tile, hashes) in &overlay.merkle_tiles {
-        changes.put(Table::Tiles, &tile.key(), hashes);
+        changes.put(Table::MerkleTiles, &tile.key(), hashes);
     }
-    for (key, row) in &overlay.attestations {
+    for (key, row) in &overlay.attestation_rows_by_key {
         changes.put(Table::Attestations, key, row);
     }
     encode(&|row| core.encode_into(row), changes, Table::Meta, CORE_METADATA_KEY);
-    if let Some(registry) = &core.registry {
+    if let Some(registry) = &core.disk_registry {
         encode(&|row| append_canonical_bytes(row, registry), changes, Table::Meta, REGISTRY_KEY);
     }
     if let Some(references) = &core.reference_retention {
@@ -226,7 +226,7 @@ pub(super) fn emit_overlay_rows(overlay: &Overlay, core: &CoreMetadata, changes:
             &|row| row.push(core.may_prune_unattested_batches.into()),
             changes,
             Table::Meta,
-            PRUNE_UNATTESTED_KEY,
+            PRUNE_UNATTESTED_SETTING_KEY,
         );
     }
     if let Some(coverage) = &core.coverage {
@@ -240,7 +240,7 @@ pub(super) fn emit_overlay_rows(overlay: &Overlay, core: &CoreMetadata, changes:
     }
     overlay.policies.write_to(changes);
     if let Some(summary) = &core.policy_summary {
-        encode(&|row| append_canonical_bytes(row, summary), changes, Table::Meta, policies::SUMMARY_KEY);
+        encode(&|row| append_canonical_bytes(row, summary), changes, Table::Meta, policies::POLICY_SUMMARY_ROW_KEY);
     }
     if let Some(hold) = &core.restore_hold {
         encode(&|row| append_canonical_bytes(row, &**hold), changes, Table::Meta, restore_hold::RESTORE_HOLD_KEY);
@@ -275,12 +275,12 @@ pub(super) fn read_batch(value: &[u8]) -> Result<BatchRecord, StateFault> {
 type TransactionLocation = (Sequence, u64);
 
 /// A consistent read view over the in-memory overlays and the store.
-pub(super) struct View<'a> {
+pub(super) struct StateView<'a> {
     pub(super) store: StoreReader<'a>,
     pub(super) memory: &'a MemoryState,
 }
 
-impl View<'_> {
+impl StateView<'_> {
     /// Returns all overlays (layers of recent changes in memory), newest first.
     pub(super) fn overlays(&self) -> impl Iterator<Item = &Overlay> {
         self.overlays_awaiting_flush().chain(self.flushed_overlay().map(|flushed| &*flushed.changes))
@@ -289,7 +289,7 @@ impl View<'_> {
     /// The overlays whose changes are not in the store yet, newest first.
     pub(super) fn overlays_not_on_disk(&self) -> impl Iterator<Item = &Overlay> {
         let overlay_being_written =
-            self.flushed_overlay().filter(|flushed| !flushed.is_stored).map(|flushed| &*flushed.changes);
+            self.flushed_overlay().filter(|flushed| !flushed.is_fully_written).map(|flushed| &*flushed.changes);
         self.overlays_awaiting_flush().chain(overlay_being_written)
     }
 
@@ -317,12 +317,12 @@ impl View<'_> {
 
     /// Returns whether the recent in-memory changes have created or consumed the output.
     pub(super) fn is_changed_in_memory(&self, id: &OutputId) -> bool {
-        self.memory.current_overlay.unspent_changes.contains_key(id) || self.recent_output_position(id).is_some()
+        self.memory.current_overlay.unspent_changes.contains_key(id) || self.output_location_in_memory(id).is_some()
     }
 
     /// Looks up an output's log position and index in the recent in-memory changes. Returns `Some(None)` if those
     /// changes consumed the output, and `None` if they do not mention it.
-    pub(super) fn recent_output_position(&self, id: &OutputId) -> Option<Option<Place>> {
+    pub(super) fn output_location_in_memory(&self, id: &OutputId) -> Option<Option<Place>> {
         let older = || self.overlays().skip(1).find_map(|overlay| overlay.unspent_changes.get(id));
         Some(match self.memory.current_overlay.unspent_changes.get(id).or_else(older)? {
             UnspentChange::Created(output) => Some(output.place),
@@ -333,7 +333,7 @@ impl View<'_> {
     /// Returns the start of the retained history. This does not depend on the rows that this node still has on disk, so
     /// it is the same on every replica.
     pub(super) fn history_start(&self) -> Mark {
-        self.memory.core_metadata.history.beginning()
+        self.memory.core_metadata.retained_history.beginning()
     }
 
     /// Returns the log position and batch number of a sequenced transaction.
@@ -368,11 +368,11 @@ impl View<'_> {
         &self,
         terms: &[(TermsId, Sequence)],
     ) -> Result<Option<(TermsId, TransactionId)>, StateFault> {
-        let in_memory_from = self.first_position_in_memory();
+        let in_memory_from = self.first_log_position_in_memory();
         let mut found: Vec<(&TermsId, &Sequence, CommitLocation)> = Vec::new();
         let mut on_disk: Vec<(&TermsId, &Sequence)> = Vec::new();
         for (terms_id, since) in terms {
-            match self.recent_commit_location(terms_id) {
+            match self.commit_location_in_memory(terms_id) {
                 Some(location) => found.push((terms_id, since, location)),
                 None if *since < in_memory_from && self.memory.stored_id_filter.may_contain(terms_id.as_bytes()) => {
                     on_disk.push((terms_id, since));
@@ -389,7 +389,7 @@ impl View<'_> {
         }
         // Ignore settlements that predate the reference retention period, because only some replicas may still have
         // their rows.
-        let references_start = self.references_retained_from().sequence;
+        let references_start = self.reference_retention_start().sequence;
         let retained_settlements =
             found.into_iter().filter(|(_, since, location)| location.sequence >= references_start.max(**since));
         let Some((terms_id, _, location)) = retained_settlements.min_by_key(|(terms_id, ..)| **terms_id) else {
@@ -399,7 +399,7 @@ impl View<'_> {
     }
 
     /// Returns the log position from which all transactions are in memory.
-    pub(super) fn first_position_in_memory(&self) -> Sequence {
+    pub(super) fn first_log_position_in_memory(&self) -> Sequence {
         let first_position = |overlay: &Overlay| {
             let mut batches = overlay.batches.values();
             batches.find_map(|batch| batch.records.first()).map(|record| record.sequence)
@@ -422,7 +422,7 @@ impl View<'_> {
     }
 
     /// Returns the batch that contains log position `sequence`, if that batch is retained.
-    pub(super) fn batch_at(&self, sequence: Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault> {
+    pub(super) fn batch_containing(&self, sequence: Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault> {
         if sequence < self.history_start().sequence {
             return Ok(None);
         }
@@ -464,7 +464,7 @@ impl View<'_> {
         let history_start = self.history_start();
         // Search the disk before the in-memory changes, because the disk has the oldest batches.
         let from = codec::head_key(size, history_start.batch);
-        if size <= self.first_position_in_memory()
+        if size <= self.first_log_position_in_memory()
             && let Some((key, root)) = self.store.scan(Table::Heads, &[], &from, 1)?.first()
         {
             let found = codec::read_head_key(key).zip(root.as_ref().try_into().ok());
@@ -483,7 +483,7 @@ impl View<'_> {
 
     /// Returns, in order, up to `limit` keys of unspent outputs that start with `prefix` and sort after `after`. The
     /// prefix must begin with a holder.
-    pub(super) fn owner_keys(
+    pub(super) fn scan_owner_index(
         &self,
         prefix: &[u8],
         after: Option<OwnerKey>,
@@ -492,8 +492,10 @@ impl View<'_> {
         let lowest = OwnerKey::lower_bound(prefix);
         let after = after.filter(|after| *after >= lowest);
         let from = after.map_or(Bound::Included(lowest), Bound::Excluded);
-        let holder_changes: Vec<_> =
-            self.overlays_not_on_disk().filter_map(|overlay| overlay.holder_changes(&lowest.holder())).collect();
+        let holder_changes: Vec<_> = self
+            .overlays_not_on_disk()
+            .filter_map(|overlay| overlay.output_changes_for_holder(&lowest.holder()))
+            .collect();
         let in_range = |(key, _): &(&OwnerKey, &bool)| key.as_bytes().starts_with(prefix);
         let rows = holder_changes.iter().map(|holder_changes| holder_changes.rows().range((from, Bound::Unbounded)));
         let mut overlays: Vec<_> = rows.map(|rows| rows.take_while(in_range).peekable()).collect();
@@ -579,9 +581,9 @@ pub(super) fn to_view_fault(fault: StateFault) -> ViewFault {
     ViewFault(Box::new(fault))
 }
 
-impl LedgerView for View<'_> {
+impl LedgerView for StateView<'_> {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
-        match self.recent_output_position(id) {
+        match self.output_location_in_memory(id) {
             Some(position) => Ok(position),
             None => Ok(self.unspent_output(id).map_err(to_view_fault)?.map(|output| output.place)),
         }
@@ -639,7 +641,7 @@ impl LedgerView for View<'_> {
     }
 
     fn positions(&self, owner: &Party, asset: &AssetType, limit: usize) -> Result<Vec<LiveOutput>, ViewFault> {
-        let keys = self.owner_keys(&codec::positions_prefix(owner, asset), None, limit).map_err(to_view_fault)?;
+        let keys = self.scan_owner_index(&codec::positions_prefix(owner, asset), None, limit).map_err(to_view_fault)?;
         let output = |key: &OwnerKey| {
             let output = self.unspent_output(&key.output_id()).map_err(to_view_fault)?;
             output.ok_or_else(|| to_view_fault(StateFault::UnreadableRow("owners (void)")))
@@ -648,7 +650,7 @@ impl LedgerView for View<'_> {
     }
 }
 
-impl TileSource for View<'_> {
+impl TileSource for StateView<'_> {
     type Tile = Vec<u8>;
     type Error = StateFault;
 
@@ -656,6 +658,6 @@ impl TileSource for View<'_> {
         if let Some(tile) = self.overlays().find_map(|overlay| overlay.merkle_tiles.get(&id)) {
             return Ok(Some(tile.clone()));
         }
-        Ok(self.store.get(Table::Tiles, &id.key())?.map(|tile| tile.to_vec()))
+        Ok(self.store.get(Table::MerkleTiles, &id.key())?.map(|tile| tile.to_vec()))
     }
 }

@@ -11,17 +11,17 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 
 use crate::{
-    DetachedContent, KvChanges, KvStore, LogBatch, LogEngine, Manifest, MetaKey, SnapshotSource, StorageFault, Table,
-    WriteOptions, snapshot::FileEntry,
+    InitialTableContent, KvChanges, KvStore, LogBatch, LogEngine, Manifest, MetaKey, SnapshotSource, StorageFault,
+    Table, WriteOptions, snapshot::FileEntry,
 };
 
 /// Opens the log with this name.
-pub type OpenLog<'a> = &'a dyn Fn(&str) -> Arc<dyn LogEngine>;
+pub type OpenLogFn<'a> = &'a dyn Fn(&str) -> Arc<dyn LogEngine>;
 /// Opens the store with this name.
-pub type OpenKv<'a> = &'a dyn Fn(&str) -> Arc<dyn KvStore>;
+pub type OpenKvStoreFn<'a> = &'a dyn Fn(&str) -> Arc<dyn KvStore>;
 
 /// Runs all tests of a log engine.
-pub async fn run_log_engine_tests(open: OpenLog<'_>) {
+pub async fn run_log_engine_tests(open: OpenLogFn<'_>) {
     log_starts_empty(open).await;
     log_survives_reopening(open).await;
     log_batches_apply_in_call_order(open).await;
@@ -34,7 +34,7 @@ pub async fn run_log_engine_tests(open: OpenLog<'_>) {
 }
 
 /// Runs all tests of a key-value store.
-pub fn run_kv_store_tests(open: OpenKv<'_>) {
+pub fn run_kv_store_tests(open: OpenKvStoreFn<'_>) {
     kv_rows_are_found_as_written(open);
     kv_scans_are_ordered_and_bounded(open);
     kv_writes_are_atomic_over_tables(open);
@@ -62,48 +62,48 @@ fn expected_entries(entries: &[(u64, &str)]) -> Vec<(u64, String)> {
     entries.iter().map(|(index, record)| (*index, (*record).to_owned())).collect()
 }
 
-fn bounds(log: &Arc<dyn LogEngine>) -> Option<(u64, u64)> {
+fn log_index_bounds(log: &Arc<dyn LogEngine>) -> Option<(u64, u64)> {
     log.index_bounds().expect("the log is readable")
 }
 
 /// Checks that a new log has no entries and no metadata.
-pub async fn log_starts_empty(open: OpenLog<'_>) {
+pub async fn log_starts_empty(open: OpenLogFn<'_>) {
     let log = open("log-empty");
-    assert_eq!(bounds(&log), None);
+    assert_eq!(log_index_bounds(&log), None);
     assert_eq!(read_entries(&log), []);
     for key in MetaKey::ALL {
         assert_eq!(log.meta(key).expect("metadata is readable"), None);
     }
     append(&log, LogBatch::new()).await;
-    assert_eq!(bounds(&log), None);
+    assert_eq!(log_index_bounds(&log), None);
     assert_eq!(log.metrics().entry_count, 0);
 }
 
 /// Acknowledged batches are still there after the engine is dropped and opened again.
-pub async fn log_survives_reopening(open: OpenLog<'_>) {
+pub async fn log_survives_reopening(open: OpenLogFn<'_>) {
     let log = open("log-reopen");
     append(&log, LogBatch::new().put(5, "five").put(6, "").put_meta(MetaKey::Vote, "me")).await;
-    append(&log, LogBatch::new().put(7, "seven").put_meta(MetaKey::Node, "")).await;
+    append(&log, LogBatch::new().put(7, "seven").put_meta(MetaKey::NodeMetadata, "")).await;
     drop(log);
     let log = open("log-reopen");
-    assert_eq!(bounds(&log), Some((5, 7)));
+    assert_eq!(log_index_bounds(&log), Some((5, 7)));
     assert_eq!(read_entries(&log), expected_entries(&[(5, "five"), (6, ""), (7, "seven")]));
     let meta = |key| log.meta(key).expect("metadata is readable");
     assert_eq!(meta(MetaKey::Vote), Some(Bytes::from_static(b"me")));
-    assert_eq!(meta(MetaKey::Node), Some(Bytes::new()));
-    assert_eq!(meta(MetaKey::Committed), None);
+    assert_eq!(meta(MetaKey::NodeMetadata), Some(Bytes::new()));
+    assert_eq!(meta(MetaKey::LastCommittedEntry), None);
     append(&log, LogBatch::new().put(8, "eight")).await;
-    assert_eq!(bounds(&log), Some((5, 8)));
+    assert_eq!(log_index_bounds(&log), Some((5, 8)));
 }
 
 /// Batches take effect in the order of the calls, and there are never more syncs than batches.
-pub async fn log_batches_apply_in_call_order(open: OpenLog<'_>) {
+pub async fn log_batches_apply_in_call_order(open: OpenLogFn<'_>) {
     let log = open("log-groups");
     let mut pending_appends: Vec<_> =
         (0..200_u64).map(|index| log.append(LogBatch::new().put(index, "entry"))).collect();
     pending_appends.reverse(); // polling in another order changes nothing
     try_join_all(pending_appends).await.expect("every entry follows the one before");
-    assert_eq!(bounds(&log), Some((0, 199)));
+    assert_eq!(log_index_bounds(&log), Some((0, 199)));
     let metrics = log.metrics();
     assert_eq!((metrics.batch_count, metrics.entry_count, metrics.payload_bytes), (200, 200, 1_000));
     assert!((1..=200).contains(&metrics.sync_count), "{metrics:?}");
@@ -111,7 +111,7 @@ pub async fn log_batches_apply_in_call_order(open: OpenLog<'_>) {
 
 /// Checks that a read returns the existing records in its range and stops at the byte limit, but always includes the
 /// first record.
-pub async fn log_reads_stop_at_their_bounds(open: OpenLog<'_>) {
+pub async fn log_reads_stop_at_their_bounds(open: OpenLogFn<'_>) {
     let log = open("log-read");
     append(&log, (10..20).fold(LogBatch::new(), |batch, index| batch.put(index, vec![0; 100]))).await;
     let indices = |range, bytes_max| -> Vec<u64> {
@@ -129,7 +129,7 @@ pub async fn log_reads_stop_at_their_bounds(open: OpenLog<'_>) {
 }
 
 /// Truncated entries are gone, even after reopening, and their indices can be reused.
-pub async fn log_truncation_makes_entries_unreadable(open: OpenLog<'_>) {
+pub async fn log_truncation_makes_entries_unreadable(open: OpenLogFn<'_>) {
     let log = open("log-truncate");
     append(&log, LogBatch::new().put(1, "a").put(2, "b").put(3, "c").put(4, "d")).await;
     append(&log, LogBatch::new().truncate_from(3)).await;
@@ -139,30 +139,33 @@ pub async fn log_truncation_makes_entries_unreadable(open: OpenLog<'_>) {
     let log = open("log-truncate");
     assert_eq!(read_entries(&log), expected_entries(&[(1, "a"), (2, "B"), (3, "C")]));
     append(&log, LogBatch::new().truncate_from(0)).await;
-    assert_eq!((bounds(&log), read_entries(&log)), (None, vec![]));
+    assert_eq!((log_index_bounds(&log), read_entries(&log)), (None, vec![]));
     append(&log, LogBatch::new().put(1, "again")).await;
     assert_eq!(read_entries(&log), expected_entries(&[(1, "again")]));
 }
 
 /// Purged entries are gone, even after reopening, and their indices cannot be reused.
-pub async fn log_purge_is_permanent(open: OpenLog<'_>) {
+pub async fn log_purge_is_permanent(open: OpenLogFn<'_>) {
     let log = open("log-purge");
     append(&log, LogBatch::new().put(1, "a").put(2, "b").put(3, "c")).await;
-    append(&log, LogBatch::new().purge_through(2).put_meta(MetaKey::Purged, "2")).await;
+    append(&log, LogBatch::new().purge_through(2).put_meta(MetaKey::LastPurgedEntry, "2")).await;
     drop(log);
     let log = open("log-purge");
     assert_eq!(read_entries(&log), expected_entries(&[(3, "c")]));
     append(&log, LogBatch::new().purge_through(9)).await; // past the end, as after a snapshot was installed
-    assert_eq!(bounds(&log), None);
+    assert_eq!(log_index_bounds(&log), None);
     let append_result = log.append(LogBatch::new().put(9, "purged")).await;
-    assert!(matches!(append_result, Err(StorageFault::OutOfOrder { index: 9, .. })), "{append_result:?}");
+    assert!(
+        matches!(append_result, Err(StorageFault::NonContiguousLogIndex { index: 9, .. })),
+        "{append_result:?}"
+    );
     append(&log, LogBatch::new().put(10, "next")).await;
     drop(log);
     assert_eq!(read_entries(&open("log-purge")), expected_entries(&[(10, "next")]));
 }
 
 /// Operations of a batch take effect in order. A refused batch has no effect.
-pub async fn log_batches_apply_in_order_and_atomically(open: OpenLog<'_>) {
+pub async fn log_batches_apply_in_order_and_atomically(open: OpenLogFn<'_>) {
     let log = open("log-batch");
     append(
         &log,
@@ -175,13 +178,16 @@ pub async fn log_batches_apply_in_order_and_atomically(open: OpenLog<'_>) {
     let meta = LogBatch::new().put_meta(MetaKey::Vote, "first").put_meta(MetaKey::Vote, "second");
     append(&log, meta).await;
     let append_result = log.append(LogBatch::new().put_meta(MetaKey::Vote, "third").put(4, "e").put(6, "hole")).await;
-    assert!(matches!(append_result, Err(StorageFault::OutOfOrder { index: 6, .. })), "{append_result:?}");
+    assert!(
+        matches!(append_result, Err(StorageFault::NonContiguousLogIndex { index: 6, .. })),
+        "{append_result:?}"
+    );
     assert_eq!(read_entries(&log), expected_entries(&[(2, "c"), (3, "d")]));
     assert_eq!(log.meta(MetaKey::Vote).expect("metadata is readable"), Some(Bytes::from_static(b"second")));
 }
 
 /// Checks that an entry with a non-consecutive index is refused, without affecting other queued batches.
-pub async fn log_refuses_index_gaps(open: OpenLog<'_>) {
+pub async fn log_refuses_index_gaps(open: OpenLogFn<'_>) {
     let log = open("log-holes");
     append(&log, LogBatch::new().put(1, "a")).await;
     let results = [
@@ -199,12 +205,12 @@ pub async fn log_refuses_index_gaps(open: OpenLog<'_>) {
 }
 
 /// Dropping the engine completes the queued batches, and their futures resolve.
-pub async fn log_finishes_queued_batches_when_dropped(open: OpenLog<'_>) {
+pub async fn log_finishes_queued_batches_when_dropped(open: OpenLogFn<'_>) {
     let log = open("log-drop");
     let pending_appends: Vec<_> = (0..50_u64).map(|index| log.append(LogBatch::new().put(index, "entry"))).collect();
     drop(log);
     try_join_all(pending_appends).await.expect("queued batches were finished");
-    assert_eq!(bounds(&open("log-drop")), Some((0, 49)));
+    assert_eq!(log_index_bounds(&open("log-drop")), Some((0, 49)));
 }
 
 /// A wrapper around [`KvChanges`] that lets tests pass strings and arrays as keys and values.
@@ -240,7 +246,7 @@ fn keys_as_strings(rows: Vec<(Bytes, Bytes)>) -> Vec<String> {
 }
 
 /// Checks that `get` and `get_many` return rows as they were written, and that tables do not share rows.
-pub fn kv_rows_are_found_as_written(open: OpenKv<'_>) {
+pub fn kv_rows_are_found_as_written(open: OpenKvStoreFn<'_>) {
     let kv = open("kv-rows");
     write(&kv, |batch| {
         batch.put(Table::Unspent, "a", "1").put(Table::Spent, "a", "2").put(Table::Unspent, "", "empty key");
@@ -259,7 +265,7 @@ pub fn kv_rows_are_found_as_written(open: OpenKv<'_>) {
 }
 
 /// Checks that a scan returns rows in key order, and respects its prefix, start key and row limit.
-pub fn kv_scans_are_ordered_and_bounded(open: OpenKv<'_>) {
+pub fn kv_scans_are_ordered_and_bounded(open: OpenKvStoreFn<'_>) {
     let kv = open("kv-scan");
     write(&kv, |batch| {
         for key in ["b2", "a1", "b1", "c1", "b", "b3"] {
@@ -282,7 +288,7 @@ pub fn kv_scans_are_ordered_and_bounded(open: OpenKv<'_>) {
 
 /// Checks that the last change to a key wins within one write, and that a write to several tables is complete after the
 /// store is reopened.
-pub fn kv_writes_are_atomic_over_tables(open: OpenKv<'_>) {
+pub fn kv_writes_are_atomic_over_tables(open: OpenKvStoreFn<'_>) {
     let kv = open("kv-atomic");
     write(&kv, |batch| {
         for table in Table::ALL {
@@ -300,7 +306,7 @@ pub fn kv_writes_are_atomic_over_tables(open: OpenKv<'_>) {
 }
 
 /// Checks that a cache file retains its content when the store is reopened, until the file is removed.
-pub fn kv_cache_files_survive_reopening(open: OpenKv<'_>) {
+pub fn kv_cache_files_survive_reopening(open: OpenKvStoreFn<'_>) {
     for (offset, bytes) in [(0, b"abc"), (2, b"def")] {
         open("kv-cache").write_cache_file("file", offset, bytes).expect("the disk works");
     }
@@ -314,7 +320,7 @@ pub fn kv_cache_files_survive_reopening(open: OpenKv<'_>) {
 }
 
 /// Synced writes are still there after the store is dropped and opened again.
-pub fn kv_survives_reopening(open: OpenKv<'_>) {
+pub fn kv_survives_reopening(open: OpenKvStoreFn<'_>) {
     let kv = open("kv-reopen");
     write(&kv, |batch| {
         batch.put(Table::Unspent, "a", "1");
@@ -325,7 +331,7 @@ pub fn kv_survives_reopening(open: OpenKv<'_>) {
 }
 
 /// A checkpoint holds all earlier writes, synced or not, and none made after `on_taken` is called.
-pub fn kv_snapshot_excludes_later_writes(open: OpenKv<'_>) {
+pub fn kv_snapshot_excludes_later_writes(open: OpenKvStoreFn<'_>) {
     let kv = open("kv-frozen");
     write(&kv, |batch| {
         batch.put(Table::Unspent, "before", "1");
@@ -346,13 +352,17 @@ pub fn kv_snapshot_excludes_later_writes(open: OpenKv<'_>) {
 
 /// Checks that tables created by [`KvStore::create_detached_tables`] are isolated from the store's writes and vice
 /// versa, and that installing them replaces the store's content.
-pub fn kv_detached_tables_are_isolated(open: OpenKv<'_>) {
+pub fn kv_detached_tables_are_isolated(open: OpenKvStoreFn<'_>) {
     let kv = open("kv-detached");
     let put = |key: &'static str| write(&kv, |batch| _ = batch.put(Table::Unspent, key, "1"));
     put("a");
     let snapshot = checkpoint(&kv, "a");
     put("b");
-    let contents = [DetachedContent::Empty, DetachedContent::Checkpoint(&*snapshot), DetachedContent::Current];
+    let contents = [
+        InitialTableContent::Empty,
+        InitialTableContent::Checkpoint(&*snapshot),
+        InitialTableContent::CurrentStoreRows,
+    ];
     let [empty, earlier, present] = contents.map(|content| kv.create_detached_tables(content).expect("the disk works"));
     put("c");
     for (tables, expected) in [(&empty, "x"), (&earlier, "a x"), (&present, "a b x")] {
@@ -366,7 +376,7 @@ pub fn kv_detached_tables_are_isolated(open: OpenKv<'_>) {
         keys_as_strings(kv.scan(Table::Unspent, &[], &[], 9).expect("it is readable")).join(" ")
     };
     assert_eq!(store_keys(&kv), "a b c");
-    empty.install().expect("the disk works");
+    empty.install_into_store().expect("the disk works");
     assert_eq!(store_keys(&kv), "x");
     drop((earlier, present, snapshot, kv));
     assert_eq!(store_keys(&open("kv-detached")), "x");
@@ -374,7 +384,7 @@ pub fn kv_detached_tables_are_isolated(open: OpenKv<'_>) {
 
 /// The newest checkpoint is found with its label, even after reopening. An older checkpoint stays readable while it is
 /// in use.
-pub fn kv_keeps_the_newest_snapshots(open: OpenKv<'_>) {
+pub fn kv_keeps_the_newest_snapshots(open: OpenKvStoreFn<'_>) {
     let kv = open("kv-retained");
     assert!(kv.newest_checkpoint().expect("the store is readable").is_none());
     write(&kv, |batch| {
@@ -400,7 +410,7 @@ pub fn kv_keeps_the_newest_snapshots(open: OpenKv<'_>) {
 }
 
 /// A snapshot replaces the whole content of another store durably, and that store can be written afterwards.
-pub fn kv_round_trips_a_snapshot(open: OpenKv<'_>) {
+pub fn kv_round_trips_a_snapshot(open: OpenKvStoreFn<'_>) {
     let source = open("kv-source");
     write(&source, |batch| {
         for number in 0..500_u32 {
@@ -436,7 +446,7 @@ pub fn kv_round_trips_a_snapshot(open: OpenKv<'_>) {
 }
 
 /// A snapshot whose files differ from its manifest is never installed.
-pub fn kv_refuses_a_wrong_snapshot(open: OpenKv<'_>) {
+pub fn kv_refuses_a_wrong_snapshot(open: OpenKvStoreFn<'_>) {
     let kv = open("kv-wrong");
     write(&kv, |batch| {
         batch.put(Table::Unspent, "a", "1");
@@ -467,7 +477,7 @@ pub fn kv_refuses_a_wrong_snapshot(open: OpenKv<'_>) {
 }
 
 /// An unfinished restore leaves the old content, even after reopening.
-pub fn kv_discards_an_unfinished_restore(open: OpenKv<'_>) {
+pub fn kv_discards_an_unfinished_restore(open: OpenKvStoreFn<'_>) {
     let source = open("kv-unfinished-source");
     write(&source, |batch| {
         batch.put(Table::Unspent, "theirs", "1");
@@ -501,12 +511,13 @@ fn restore(kv: &Arc<dyn KvStore>, snapshot: &dyn SnapshotSource) {
 /// Copies all of the snapshot's files to `sink` in chunks. Each file's last chunk is sent first, to test out-of-order
 /// delivery.
 fn copy_files(sink: &mut dyn crate::SnapshotSink, snapshot: &dyn SnapshotSource) {
-    const PIECE_BYTES: u16 = 1_000;
+    const SNAPSHOT_CHUNK_BYTES: u16 = 1_000;
     for file in snapshot.manifest().files() {
-        let pieces = file.length().div_ceil(PIECE_BYTES.into());
+        let pieces = file.length().div_ceil(SNAPSHOT_CHUNK_BYTES.into());
         for piece in (0..pieces).rev() {
-            let offset = piece.saturating_mul(PIECE_BYTES.into());
-            let bytes = snapshot.read(file.name(), offset, PIECE_BYTES.into()).expect("the snapshot is readable");
+            let offset = piece.saturating_mul(SNAPSHOT_CHUNK_BYTES.into());
+            let bytes =
+                snapshot.read(file.name(), offset, SNAPSHOT_CHUNK_BYTES.into()).expect("the snapshot is readable");
             sink.write(file.name(), offset, &bytes).expect("the piece fits");
         }
     }

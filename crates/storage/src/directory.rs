@@ -44,7 +44,7 @@ pub(crate) struct LockedDirectory {
 impl LockedDirectory {
     /// Locks the directory, creating it if it is missing, and checks format and identity.
     pub(crate) fn open(path: &Path, format: &'static str, identity: &[u8]) -> Result<Self, StorageFault> {
-        create(path)?;
+        create_durably(path)?;
         let lock = lock(path)?;
         remove_partial_files(path)?;
         let is_fresh = match read_optional(&path.join(FORMAT_FILE))? {
@@ -78,7 +78,7 @@ impl LockedDirectory {
 
     /// Checks the format and identity files, which the next start requires. Returns a message with a remedy for each
     /// faulty file.
-    pub(crate) fn verify(&self) -> Vec<String> {
+    pub(crate) fn verify_startup_files(&self) -> Vec<String> {
         let files = [(FORMAT_FILE, self.format.as_bytes()), (IDENTITY_FILE, self.identity.as_slice())];
         files.into_iter().filter_map(|(name, expected)| verify_file(&self.path.join(name), expected)).collect()
     }
@@ -172,7 +172,7 @@ fn refuse_foreign_files(path: &Path, format: &'static str) -> Result<(), Storage
 }
 
 fn unknown_format_fault(path: &Path, found: String, supported: &'static str) -> StorageFault {
-    StorageFault::UnknownFormat { location: path.to_path_buf(), found, supported }
+    StorageFault::UnknownFormat { location: path.to_path_buf(), found_format: found, supported_format: supported }
 }
 
 fn check_identity(path: &Path, identity: &[u8], is_fresh: bool) -> Result<(), StorageFault> {
@@ -181,8 +181,8 @@ fn check_identity(path: &Path, identity: &[u8], is_fresh: bool) -> Result<(), St
         Some(found) if found == identity => Ok(()),
         Some(found) => Err(StorageFault::WrongIdentity {
             location: path.to_path_buf(),
-            found: display_bytes(&found),
-            expected: display_bytes(identity),
+            found_identity: display_bytes(&found),
+            expected_identity: display_bytes(identity),
         }),
         None if is_fresh => replace_file(&file, identity),
         None => Err(StorageFault::corruption(&file, "the node's identity", "the file is missing")),
@@ -191,7 +191,7 @@ fn check_identity(path: &Path, identity: &[u8], is_fresh: bool) -> Result<(), St
 
 /// Creates a directory and its missing parents, and syncs the parent of each new directory. Otherwise a crash could
 /// lose the directory, including files in it that were synced.
-pub(crate) fn create(path: &Path) -> Result<(), StorageFault> {
+pub(crate) fn create_durably(path: &Path) -> Result<(), StorageFault> {
     if path.is_dir() {
         return Ok(());
     }
@@ -199,7 +199,7 @@ pub(crate) fn create(path: &Path) -> Result<(), StorageFault> {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),
     };
-    create(parent)?;
+    create_durably(parent)?;
     match fs::create_dir(path) {
         // Ignore the error if another process has just created the directory. Nodes on one machine can share a parent
         // directory.
@@ -260,7 +260,7 @@ pub(crate) fn sync(path: &Path) -> Result<(), StorageFault> {
 }
 
 /// Makes all files in a flat directory, and the directory itself, durable.
-pub(crate) fn sync_all(path: &Path) -> Result<(), StorageFault> {
+pub(crate) fn sync_directory_and_files(path: &Path) -> Result<(), StorageFault> {
     for name in list_names(path)? {
         sync(&path.join(name))?;
     }
@@ -302,7 +302,7 @@ mod tests {
         for round in 0..200 {
             let path = directory.path().join(format!("{round}/data/node"));
             std::thread::scope(|threads| {
-                let all: Vec<_> = (0..4).map(|_| threads.spawn(|| create(&path))).collect();
+                let all: Vec<_> = (0..4).map(|_| threads.spawn(|| create_durably(&path))).collect();
                 all.into_iter().for_each(|one| one.join().unwrap().unwrap());
             });
         }

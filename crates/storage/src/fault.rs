@@ -19,12 +19,12 @@ const CORRUPTION_ADVICE: &str = "Corrupt tables can be repaired, but a corrupt l
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StorageFault {
     /// Stored bytes are not the bytes that were written.
-    #[error("{subject} is corrupt ({location}): {detail}. {CORRUPTION_ADVICE}", location = .location.display())]
+    #[error("{corrupt_item} is corrupt ({location}): {detail}. {CORRUPTION_ADVICE}", location = .location.display())]
     Corruption {
         /// The corrupt file, or its directory if the file is not known.
         location: PathBuf,
         /// The item being read, for example `log entry 17`.
-        subject: String,
+        corrupt_item: String,
         /// The difference between the expected and the found content.
         detail: String,
     },
@@ -70,7 +70,7 @@ pub enum StorageFault {
     },
     /// The directory holds the data of another node or cluster.
     #[error(
-        "{location} belongs to node \"{found}\", but this process is node \"{expected}\". Correct the data directory \
+        "{location} belongs to node \"{found_identity}\", but this process is node \"{expected_identity}\". Correct the data directory \
          or the node id in the configuration. Never reuse a node id with different data",
         location = .location.display()
     )]
@@ -78,22 +78,22 @@ pub enum StorageFault {
         /// The directory that belongs to another node or cluster.
         location: PathBuf,
         /// Identity the directory was created with.
-        found: String,
+        found_identity: String,
         /// Identity this process was started with.
-        expected: String,
+        expected_identity: String,
     },
     /// The directory was written by another version, or by other software.
     #[error(
-        "{location} is not in a format this version reads: found {found}, need \"{supported}\". Start the \
+        "{location} is not in a format this version reads: found {found_format}, need \"{supported_format}\". Start the \
          version that wrote it, or choose an empty directory", location = .location.display()
     )]
     UnknownFormat {
         /// The directory that this binary cannot read.
         location: PathBuf,
         /// The format found in the directory.
-        found: String,
+        found_format: String,
         /// The format that this version reads and writes.
-        supported: &'static str,
+        supported_format: &'static str,
     },
     /// The operating system refused an operation.
     #[error(
@@ -114,7 +114,7 @@ pub enum StorageFault {
         "log entry {index} cannot be written to a log that holds {first_index}..{end_index}, because entries must be consecutive. \
          This is a bug; please report it"
     )]
-    OutOfOrder {
+    NonContiguousLogIndex {
         /// Index that was to be written.
         index: u64,
         /// The first index in the log, or the lowest index that an empty log accepts.
@@ -130,7 +130,7 @@ pub enum StorageFault {
     },
     /// The engine was closed during a request. It is unknown whether the request was written.
     #[error("the storage engine has stopped; whether the last write succeeded is unknown until the next start")]
-    Stopped,
+    EngineClosed,
 }
 
 impl StorageFault {
@@ -141,7 +141,7 @@ impl StorageFault {
 
     /// Shorthand for [`StorageFault::Corruption`].
     pub fn corruption(location: &Path, subject: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self::Corruption { location: location.to_path_buf(), subject: subject.into(), detail: detail.into() }
+        Self::Corruption { location: location.to_path_buf(), corrupt_item: subject.into(), detail: detail.into() }
     }
 
     /// Classifies an error of the operating system.
@@ -158,7 +158,7 @@ impl StorageFault {
 
     /// Returns the error message without the general advice on corruption, for callers that suggest their own remedy.
     pub fn message_without_advice(&self) -> String {
-        if let Self::Corruption { location, subject, detail } = self {
+        if let Self::Corruption { location, corrupt_item: subject, detail } = self {
             return format!("{subject} is corrupt ({}): {detail}", location.display());
         }
         self.to_string()
@@ -221,15 +221,16 @@ impl StorageFault {
 /// Records a writer's first fault, so that all later writes fail too. Retrying would be unsafe, because after a failed
 /// sync, a later sync may report success although the data never reached the disk.
 #[derive(Debug, Default)]
-pub(crate) struct Poison(OnceLock<StorageFault>);
+pub(crate) struct StickyWriteFault(OnceLock<StorageFault>);
 
-impl Poison {
+impl StickyWriteFault {
     /// Returns the first fault, if there was one.
     pub(crate) fn check(&self) -> Result<(), StorageFault> {
         self.0.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Returns `outcome` unchanged, recording the first failure so that every later [`Poison::check`] returns it.
+    /// Returns `outcome` unchanged, recording the first failure so that every later [`StickyWriteFault::check`] returns
+    /// it.
     pub(crate) fn record_failure<T>(&self, outcome: Result<T, StorageFault>) -> Result<T, StorageFault> {
         outcome.inspect_err(|fault| {
             self.0.get_or_init(|| fault.clone());

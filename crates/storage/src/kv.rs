@@ -18,8 +18,8 @@ pub(crate) use rocks::{CompactionRules, bloom_filter_block_options};
 
 /// The number of snapshots that a store retains: the newest for new readers, and the previous snapshot for readers that
 /// are still using it.
-pub const SNAPSHOTS_RETAINED: usize = 2;
-const _: () = assert!(SNAPSHOTS_RETAINED > 0, "the newest snapshot is never removed");
+pub const RETAINED_SNAPSHOTS_MAX: usize = 2;
+const _: () = assert!(RETAINED_SNAPSHOTS_MAX > 0, "the newest snapshot is never removed");
 
 /// A store of tables. All calls block. Every implementation must pass [`crate::conformance::run_kv_store_tests`].
 pub trait KvStore: Send + Sync + Debug + 'static {
@@ -59,13 +59,13 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// Marks the rows of `table` that match `expiry` as expired, so that the store may drop them at any time. Reads
     /// still find a row until it is dropped. The rule replaces the table's previous rule, and lasts until the store is
     /// closed or restored.
-    fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault>;
+    fn set_row_expiry(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault>;
 
     /// Creates a consistent and durable checkpoint of everything written so far, synced or not. The newest
-    /// [`SNAPSHOTS_RETAINED`] checkpoints are retained; an older checkpoint is removed when its last user drops it. The
-    /// time needed is proportional to the changes since the last checkpoint, so call this off the hot path. `on_taken`
-    /// is called as soon as later writes can no longer enter the checkpoint. Most of the time is spent after that, on
-    /// making the checkpoint durable.
+    /// [`RETAINED_SNAPSHOTS_MAX`] checkpoints are retained; an older checkpoint is removed when its last user drops it.
+    /// The time needed is proportional to the changes since the last checkpoint, so call this off the hot path.
+    /// `on_taken` is called as soon as later writes can no longer enter the checkpoint. Most of the time is spent after
+    /// that, on making the checkpoint durable.
     ///
     /// New files are verified. A corrupt file does not fail the call, but is listed in the manifest with the hash
     /// [`crate::FileEntry::CORRUPT_FILE_HASH`].
@@ -82,9 +82,10 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// meantime. Stored checkpoints remain.
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault>;
 
-    /// Creates a separate set of tables with the given initial content. Do not request [`DetachedContent::Current`]
-    /// during a write.
-    fn create_detached_tables(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault>;
+    /// Creates a separate set of tables with the given initial content. Do not request
+    /// [`InitialTableContent::CurrentStoreRows`] during a write.
+    fn create_detached_tables(&self, content: InitialTableContent<'_>)
+    -> Result<Box<dyn DetachedTables>, StorageFault>;
 
     /// Lists the table files and the newest snapshot for a scrub (a background integrity check). A snapshot that fails
     /// verification is discarded.
@@ -121,7 +122,7 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     fn bytes_on_disk(&self) -> Result<u64, StorageFault>;
 
     /// Bytes that each table occupies on disk, without snapshots. Empty if the store does not know.
-    fn table_bytes(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
+    fn disk_bytes_per_table(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
         Ok(Vec::new())
     }
 }
@@ -143,19 +144,19 @@ pub trait KvVolume: Send + Sync + Debug + 'static {
     fn promote_staged_store(&self) -> Result<(), StorageFault>;
 
     /// Reads the volume's metadata record, which is stored outside the tables so that it survives their replacement.
-    fn read_record(&self) -> Result<Option<Vec<u8>>, StorageFault>;
+    fn read_volume_metadata(&self) -> Result<Option<Vec<u8>>, StorageFault>;
 
     /// Atomically and durably replaces the volume's metadata record, which is stored outside the tables.
-    fn write_record(&self, content: &[u8]) -> Result<(), StorageFault>;
+    fn write_volume_metadata(&self, content: &[u8]) -> Result<(), StorageFault>;
 }
 
 /// The initial content of [`DetachedTables`].
 #[derive(Debug, Clone, Copy)]
-pub enum DetachedContent<'a> {
+pub enum InitialTableContent<'a> {
     /// The tables start empty.
     Empty,
     /// The store's current rows.
-    Current,
+    CurrentStoreRows,
     /// The rows of one of the store's own checkpoints.
     Checkpoint(&'a dyn SnapshotSource),
 }
@@ -170,11 +171,11 @@ pub trait DetachedTables: Send + Sync + Debug {
     /// Writes the changes that `emit` produces, like [`KvStore::write`].
     fn write(&self, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault>;
 
-    /// Performs in advance the slow part of [`Self::install`], whose cost grows with the number of rows.
-    fn prepare(&self) -> Result<(), StorageFault>;
+    /// Performs in advance the slow part of [`Self::install_into_store`], whose cost grows with the number of rows.
+    fn prepare_install(&self) -> Result<(), StorageFault>;
 
     /// Replaces the store's whole content by these rows, atomically and durably.
-    fn install(self: Box<Self>) -> Result<(), StorageFault>;
+    fn install_into_store(self: Box<Self>) -> Result<(), StorageFault>;
 }
 
 /// The tables of the key-value store. Their names ([`Self::name`]) are part of the disk format.
@@ -193,7 +194,7 @@ pub enum Table {
     /// The applied batches with their outcomes, by batch number.
     Batches,
     /// The hashes of the log's Merkle tree, grouped into fixed-size subtrees called tiles.
-    Tiles,
+    MerkleTiles,
     /// The Merkle root after each batch, by log size and batch number.
     Heads,
     /// Attestations of provers.
@@ -210,7 +211,7 @@ impl Table {
         Self::Spent,
         Self::Transactions,
         Self::Batches,
-        Self::Tiles,
+        Self::MerkleTiles,
         Self::Heads,
         Self::Attestations,
         Self::Meta,
@@ -225,7 +226,7 @@ impl Table {
             Self::Spent => "spent",
             Self::Transactions => "transactions",
             Self::Batches => "batches",
-            Self::Tiles => "tiles",
+            Self::MerkleTiles => "tiles",
             Self::Heads => "heads",
             Self::Attestations => "attestations",
             Self::Meta => "meta",

@@ -24,10 +24,10 @@ mod uncached;
 pub use directory::{is_initialised, stored_identity};
 pub use fault::StorageFault;
 pub use kv::{
-    DetachedContent, DetachedTables, KvChanges, KvOptions, KvStore, KvVolume, RocksKv, RocksVolume, RowExpiry, Table,
-    WriteOptions, WriteProgress,
+    DetachedTables, InitialTableContent, KvChanges, KvOptions, KvStore, KvVolume, RocksKv, RocksVolume, RowExpiry,
+    Table, WriteOptions, WriteProgress,
 };
 pub use log::{LogBatch, LogEngine, LogMetrics, LogOp, LogOptions, MetaKey, SegmentLog};
 pub use scratch_table::ScratchTable;
-pub use scrub::{DataKind, ScrubItem, ScrubStep};
+pub use scrub::{ScrubItem, ScrubStep, StoredDataKind};
 pub use snapshot::{FileEntry, Manifest, SnapshotSink, SnapshotSource};

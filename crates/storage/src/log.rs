@@ -24,8 +24,8 @@ pub trait LogEngine: Send + Sync + Debug + 'static {
     /// polled. Each is atomic, and batches that wait together share one sync.
     ///
     /// The future resolves when the batch is durable; dropping it does not cancel the batch. It fails with
-    /// [`StorageFault::OutOfOrder`] if an entry does not follow the last one; then nothing of that batch is written,
-    /// and other batches are unaffected. Any other fault is final: every later append fails with it too.
+    /// [`StorageFault::NonContiguousLogIndex`] if an entry does not follow the last one; then nothing of that batch is
+    /// written, and other batches are unaffected. Any other fault is final: every later append fails with it too.
     ///
     /// The call itself blocks while the engine's queue is full, which slows down a caller that outruns its disk.
     fn append(&self, batch: LogBatch) -> BoxFuture<'static, Result<(), StorageFault>>;
@@ -95,25 +95,25 @@ pub enum MetaKey {
     /// This node's Raft vote.
     Vote,
     /// The last log position known to be committed.
-    Committed,
+    LastCommittedEntry,
     /// The last entry that was purged.
-    Purged,
+    LastPurgedEntry,
     /// Reserved for data about the node itself.
-    Node,
+    NodeMetadata,
 }
 
 impl MetaKey {
     /// Every key of the log's metadata.
-    pub const ALL: [Self; 4] = [Self::Vote, Self::Committed, Self::Purged, Self::Node];
+    pub const ALL: [Self; 4] = [Self::Vote, Self::LastCommittedEntry, Self::LastPurgedEntry, Self::NodeMetadata];
 
     /// Returns the code that represents this key on disk.
     #[must_use]
     pub fn code(self) -> u8 {
         match self {
             Self::Vote => 1,
-            Self::Committed => 2,
-            Self::Purged => 3,
-            Self::Node => 4,
+            Self::LastCommittedEntry => 2,
+            Self::LastPurgedEntry => 3,
+            Self::NodeMetadata => 4,
         }
     }
 
@@ -190,7 +190,7 @@ pub struct LogMetrics {
     /// Payload bytes of entries and metadata.
     pub payload_bytes: u64,
     /// Duration of each write including its sync, if the engine measures it.
-    pub write_times: Distribution,
+    pub write_durations: Distribution,
 }
 
 impl LogMetrics {

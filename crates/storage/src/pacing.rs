@@ -11,7 +11,7 @@ pub(crate) use self::compaction::{CompactionRateLimiter, CompactionThrottle};
 pub(crate) use self::deletion::PacedDeletion;
 
 /// The free disk space below which compaction and file deletion are no longer throttled, because both reclaim space.
-const FREE_BYTES_MIN: u64 = 2 << 30;
+const PACING_FREE_DISK_BYTES_MIN: u64 = 2 << 30;
 /// Refill period of RocksDB's rate limiter, in microseconds.
 const RATE_LIMIT_REFILL_US: i64 = 10_000;
 /// The fairness setting of RocksDB's rate limiter. Compaction is served before flushes in one of every ten refills, so
@@ -29,5 +29,6 @@ pub(crate) fn limit_writes(options: &mut rocksdb::Options, path: &Path, bytes_pe
 }
 
 fn has_free_space(directory: &Path) -> bool {
-    rustix::fs::statvfs(directory).is_ok_and(|stats| stats.f_bavail.saturating_mul(stats.f_frsize) >= FREE_BYTES_MIN)
+    rustix::fs::statvfs(directory)
+        .is_ok_and(|stats| stats.f_bavail.saturating_mul(stats.f_frsize) >= PACING_FREE_DISK_BYTES_MIN)
 }

@@ -8,10 +8,10 @@ use seams::saturating;
 
 const TAG_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
-/// The size of the index and checksum that [`seal`] adds to a payload, in bytes.
+/// The size of the index and checksum that [`encode_with_checksum`] adds to a payload, in bytes.
 pub const RECORD_HEADER_BYTES: usize = TAG_BYTES + CHECKSUM_BYTES;
 
-/// The way in which a stored log record is corrupt, as detected by [`unseal`].
+/// The way in which a stored log record is corrupt, as detected by [`verify_and_decode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecordCorruption {
     /// The record is too short to contain its index and checksum.
@@ -38,22 +38,23 @@ pub enum RecordCorruption {
 
 /// Returns `payload` prefixed with `tag`, which is the record's log index, and a checksum.
 #[must_use]
-pub fn seal(tag: u64, payload: &[u8]) -> Vec<u8> {
+pub fn encode_with_checksum(tag: u64, payload: &[u8]) -> Vec<u8> {
     let mut record_bytes = Vec::with_capacity(RECORD_HEADER_BYTES.saturating_add(payload.len()));
-    seal_into(&mut record_bytes, tag, payload);
+    append_with_checksum(&mut record_bytes, tag, payload);
     record_bytes
 }
 
-/// Appends `tag` (the record's log index), a checksum and `payload` to `buffer`, in the same format as [`seal`].
-pub fn seal_into(buffer: &mut Vec<u8>, tag: u64, payload: &[u8]) {
+/// Appends `tag` (the record's log index), a checksum and `payload` to `buffer`, in the same format as
+/// [`encode_with_checksum`].
+pub fn append_with_checksum(buffer: &mut Vec<u8>, tag: u64, payload: &[u8]) {
     buffer.extend_from_slice(&tag.to_be_bytes());
     buffer.extend_from_slice(&checksum(&tag.to_be_bytes(), payload).to_be_bytes());
     buffer.extend_from_slice(payload);
 }
 
 /// Returns the payload length of a stored record, given its total length including the index and checksum.
-pub(crate) fn payload_bytes(sealed_bytes: u32) -> usize {
-    saturating::to_usize(sealed_bytes).saturating_sub(RECORD_HEADER_BYTES)
+pub(crate) fn payload_bytes(record_bytes: u32) -> usize {
+    saturating::to_usize(record_bytes).saturating_sub(RECORD_HEADER_BYTES)
 }
 
 /// Verifies a stored record and returns its payload. The checksum must be valid, and the stored log index must equal
@@ -61,9 +62,9 @@ pub(crate) fn payload_bytes(sealed_bytes: u32) -> usize {
 ///
 /// # Errors
 /// The frame is truncated, fails its checksum or has another tag.
-pub fn unseal(tag: u64, sealed: &Bytes) -> Result<Bytes, RecordCorruption> {
-    let short = RecordCorruption::Truncated { length: sealed.len() };
-    let (stored_tag, rest) = sealed.split_first_chunk::<TAG_BYTES>().ok_or(short)?;
+pub fn verify_and_decode(tag: u64, encoded_record: &Bytes) -> Result<Bytes, RecordCorruption> {
+    let short = RecordCorruption::Truncated { length: encoded_record.len() };
+    let (stored_tag, rest) = encoded_record.split_first_chunk::<TAG_BYTES>().ok_or(short)?;
     let (stored, payload) = rest.split_first_chunk::<CHECKSUM_BYTES>().ok_or(short)?;
     let (stored, computed) = (u32::from_be_bytes(*stored), checksum(stored_tag, payload));
     if stored != computed {
@@ -73,7 +74,7 @@ pub fn unseal(tag: u64, sealed: &Bytes) -> Result<Bytes, RecordCorruption> {
     if found != tag {
         return Err(RecordCorruption::WrongIndex { found_index: found });
     }
-    Ok(sealed.slice(RECORD_HEADER_BYTES..))
+    Ok(encoded_record.slice(RECORD_HEADER_BYTES..))
 }
 
 fn checksum(tag: &[u8; TAG_BYTES], payload: &[u8]) -> u32 {
@@ -89,18 +90,18 @@ mod tests {
 
     #[test]
     fn a_sealed_record_matches_its_golden_bytes() {
-        assert_eq!(hex::encode(seal(7, b"abc")), "00000000000000073c351185616263");
+        assert_eq!(hex::encode(encode_with_checksum(7, b"abc")), "00000000000000073c351185616263");
     }
 
     #[test]
     fn every_flipped_byte_is_noticed() {
-        let sealed = seal(7, b"settlement");
-        assert_eq!(unseal(7, &Bytes::from(sealed.clone())), Ok(Bytes::from_static(b"settlement")));
+        let sealed = encode_with_checksum(7, b"settlement");
+        assert_eq!(verify_and_decode(7, &Bytes::from(sealed.clone())), Ok(Bytes::from_static(b"settlement")));
         for position in 0..sealed.len() {
             let mut corrupted = sealed.clone();
             corrupted[position] ^= 0x10;
             assert!(
-                matches!(unseal(7, &Bytes::from(corrupted)), Err(RecordCorruption::ChecksumMismatch { .. })),
+                matches!(verify_and_decode(7, &Bytes::from(corrupted)), Err(RecordCorruption::ChecksumMismatch { .. })),
                 "byte {position}"
             );
         }
@@ -108,8 +109,8 @@ mod tests {
 
     #[test]
     fn a_truncated_or_misplaced_record_is_detected() {
-        let sealed = Bytes::from(seal(7, b"settlement"));
-        assert_eq!(unseal(7, &sealed.slice(..11)), Err(RecordCorruption::Truncated { length: 11 }));
-        assert_eq!(unseal(8, &sealed), Err(RecordCorruption::WrongIndex { found_index: 7 }));
+        let sealed = Bytes::from(encode_with_checksum(7, b"settlement"));
+        assert_eq!(verify_and_decode(7, &sealed.slice(..11)), Err(RecordCorruption::Truncated { length: 11 }));
+        assert_eq!(verify_and_decode(8, &sealed), Err(RecordCorruption::WrongIndex { found_index: 7 }));
     }
 }

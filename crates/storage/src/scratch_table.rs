@@ -25,7 +25,7 @@ const CACHE_BYTES_MAX: usize = 512 << 20;
 /// Filter bits per row. Compacted files bypass the page cache, so each false positive costs a disk read.
 const BLOOM_FILTER_BITS_PER_ROW: u8 = 14;
 /// The number of sorted runs that triggers compaction. A lookup queries the filter of every run.
-const COMPACTION_TRIGGER_RUNS: i32 = 6;
+const COMPACTION_TRIGGER_SORTED_RUNS: i32 = 6;
 
 /// A key and its value.
 type Row = (Box<[u8]>, Box<[u8]>);
@@ -167,7 +167,7 @@ fn database_options(compaction_rules: &CompactionRules, cache: &Cache) -> Option
     let mut options = Options::default();
     options.set_block_based_table_factory(&bloom_filter_block_options(cache, BLOOM_FILTER_BITS_PER_ROW.into()));
     options.set_compaction_style(DBCompactionStyle::Universal);
-    options.set_level_zero_file_num_compaction_trigger(COMPACTION_TRIGGER_RUNS);
+    options.set_level_zero_file_num_compaction_trigger(COMPACTION_TRIGGER_SORTED_RUNS);
     // Disable compression, because the rows consist mostly of hashes.
     options.set_compression_type(DBCompressionType::None);
     options.set_target_file_size_base(1 << 30);

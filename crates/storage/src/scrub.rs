@@ -7,7 +7,7 @@ use crate::StorageFault;
 
 /// The kind of stored data. Each kind has its own remedy for corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum DataKind {
+pub enum StoredDataKind {
     /// The Raft log, including the vote.
     Log,
     /// The key-value tables that hold the current state.
@@ -37,7 +37,7 @@ impl ScrubStep {
 /// A file, or a similar unit of stored data, that a scrub verifies.
 pub struct ScrubItem {
     /// The kind of stored data that the item contains.
-    pub kind: DataKind,
+    pub kind: StoredDataKind,
     /// A unique name that is stable across restarts, so that an interrupted scrub can resume.
     pub name: String,
     /// The approximate size in bytes.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::StorageFault;
 
-const HEADER: &str = "seriatim-snapshot 1";
+const MANIFEST_HEADER_LINE: &str = "seriatim-snapshot 1";
 const NAME_BYTES_MAX: usize = 128;
 /// The maximum number of files in a manifest. At 64 MiB per RocksDB file, this allows 6 TiB.
 const FILES_MAX: usize = 100_000;
@@ -64,7 +64,7 @@ pub trait SnapshotSink: Send + Debug {
     ///
     /// # Errors
     /// Fails for the same reasons as [`Self::finish`].
-    fn prepare(&mut self) -> Result<(), StorageFault> {
+    fn prepare_to_finish(&mut self) -> Result<(), StorageFault> {
         Ok(())
     }
 
@@ -161,7 +161,7 @@ impl Manifest {
     /// Encodes the manifest in its canonical form. The form is plain text, so that an operator can check a snapshot
     /// with `b3sum`.
     pub fn encode(&self) -> Vec<u8> {
-        let mut text = format!("{HEADER}\nlabel {}\n", hex::encode(&self.label));
+        let mut text = format!("{MANIFEST_HEADER_LINE}\nlabel {}\n", hex::encode(&self.label));
         for FileEntry { name, length, hash } in &self.files {
             text.push_str(&format!("{} {length} {name}\n", hash.to_hex()));
         }
@@ -172,7 +172,7 @@ impl Manifest {
     #[must_use]
     pub fn decode(encoded: &[u8]) -> Option<Self> {
         let mut lines = std::str::from_utf8(encoded).ok()?.strip_suffix('\n')?.split('\n');
-        if lines.next()? != HEADER {
+        if lines.next()? != MANIFEST_HEADER_LINE {
             return None;
         }
         let label = hex::decode(lines.next()?.strip_prefix("label ")?).ok()?;

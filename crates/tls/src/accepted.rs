@@ -11,13 +11,13 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
 use crate::identity::{ApplicationProtocol, Identity};
-use crate::peer::PeerSlot;
+use crate::peer::PeerIdentityCell;
 
 /// An incoming connection, with or without TLS.
 #[derive(Debug)]
 pub struct AcceptedStream {
     state: StreamState,
-    peer: PeerSlot,
+    peer: PeerIdentityCell,
 }
 
 enum StreamState {
@@ -43,7 +43,7 @@ impl AcceptedStream {
     /// A connection without TLS.
     #[must_use]
     pub const fn plain(stream: TcpStream) -> Self {
-        Self { state: StreamState::Plain(stream), peer: PeerSlot::plain() }
+        Self { state: StreamState::Plain(stream), peer: PeerIdentityCell::plain() }
     }
 
     /// Wraps a connection that must start with a TLS handshake. Returns `None` if this process has no certificate to
@@ -51,12 +51,15 @@ impl AcceptedStream {
     #[must_use]
     pub fn secured(stream: TcpStream, identity: &Identity, protocol: ApplicationProtocol) -> Option<Self> {
         let acceptor = TlsAcceptor::from(identity.server_config(protocol)?);
-        Some(Self { state: StreamState::Handshaking(Box::new(acceptor.accept(stream))), peer: PeerSlot::secured() })
+        Some(Self {
+            state: StreamState::Handshaking(Box::new(acceptor.accept(stream))),
+            peer: PeerIdentityCell::secured(),
+        })
     }
 
     /// Returns a shared handle that holds the peer's identity once the TLS handshake has completed.
     #[must_use]
-    pub fn peer(&self) -> PeerSlot {
+    pub fn peer(&self) -> PeerIdentityCell {
         self.peer.clone()
     }
 

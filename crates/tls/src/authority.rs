@@ -39,17 +39,17 @@ pub const LOOPBACK_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 pub enum AuthorityFault {
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
-    File {
+    FileAccessFailed {
         /// The path at which the operation failed.
         path: PathBuf,
         /// The error that the operating system reported.
         source: io::Error,
     },
     /// A host name is not valid in a certificate, or a file does not contain a valid key.
-    #[error("{step}: {source}")]
-    Certificate {
+    #[error("{failed_operation}: {source}")]
+    InvalidCertificateInput {
         /// The operation that failed, such as "issuing a certificate".
-        step: String,
+        failed_operation: String,
         /// The error from the certificate library.
         source: rcgen::Error,
     },
@@ -271,10 +271,10 @@ fn replace_file(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityFault
 
 fn file_fault(path: &Path) -> impl Fn(io::Error) -> AuthorityFault {
     let path = path.to_owned();
-    move |source| AuthorityFault::File { path: path.clone(), source }
+    move |source| AuthorityFault::FileAccessFailed { path: path.clone(), source }
 }
 
 fn certificate_fault(step: &str) -> impl Fn(rcgen::Error) -> AuthorityFault {
     let step = step.to_owned();
-    move |source| AuthorityFault::Certificate { step: step.clone(), source }
+    move |source| AuthorityFault::InvalidCertificateInput { failed_operation: step.clone(), source }
 }

@@ -91,7 +91,7 @@ pub enum ExpectedServerRole {
     /// No role is required, and only the certificate's host name is checked. Used for services outside the cluster.
     Any,
     /// The server must be a node, a validator or a prover.
-    ClusterServer,
+    AnyClusterServer,
     /// The server must be a node, a validator, a prover or a desk.
     ClusterServerOrDesk,
     /// The server must be a node, with any node id.
@@ -104,7 +104,7 @@ impl ExpectedServerRole {
     fn is_satisfied_by(self, server_role: Option<Role>) -> bool {
         match self {
             Self::Any => true,
-            Self::ClusterServer => matches!(server_role, Some(Role::Node(_) | Role::Validator | Role::Prover)),
+            Self::AnyClusterServer => matches!(server_role, Some(Role::Node(_) | Role::Validator | Role::Prover)),
             Self::ClusterServerOrDesk => server_role.is_some_and(Role::serves),
             Self::AnyNode => server_role.is_some_and(Role::is_node),
             Self::Node(node_id) => server_role == Some(Role::Node(node_id)),
@@ -116,7 +116,7 @@ impl fmt::Display for ExpectedServerRole {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Any => formatter.write_str("anybody"),
-            Self::ClusterServer => formatter.write_str("a node, a validator or a prover"),
+            Self::AnyClusterServer => formatter.write_str("a node, a validator or a prover"),
             Self::ClusterServerOrDesk => formatter.write_str("a node, a validator, a prover or a desk"),
             Self::AnyNode => formatter.write_str("a node"),
             Self::Node(node_id) => write!(formatter, "node {node_id}"),
@@ -130,7 +130,7 @@ type ExpectedRoleSource = Arc<dyn Fn() -> ExpectedServerRole + Send + Sync>;
 #[derive(Clone)]
 pub struct Connector {
     identity: Identity,
-    verify_host_name: bool,
+    should_verify_host_name: bool,
     expected_role: ExpectedRoleSource,
     last_server_role: Arc<Mutex<Option<Role>>>,
 }
@@ -145,21 +145,21 @@ impl Connector {
     /// Creates a connector with which clients and tools connect to nodes. A node's certificate must contain the dialled
     /// host name.
     #[must_use]
-    pub fn to_nodes(identity: Identity) -> Self {
+    pub fn for_node_connections(identity: Identity) -> Self {
         Self::new(identity, true, Arc::new(|| ExpectedServerRole::AnyNode))
     }
 
     /// Creates a connector for a service outside the cluster. The service's certificate must contain the dialled host
     /// name.
     #[must_use]
-    pub fn to_external_service(identity: Identity) -> Self {
+    pub fn for_external_service(identity: Identity) -> Self {
         Self::new(identity, true, Arc::new(|| ExpectedServerRole::Any))
     }
 
     /// Creates a connector for traffic within a cluster. The server must have the role that `expected_role` returns for
     /// each new connection. The host name is not checked.
     #[must_use]
-    pub fn within_cluster(
+    pub fn for_intra_cluster_traffic(
         identity: Identity,
         expected_role: impl Fn() -> ExpectedServerRole + Send + Sync + 'static,
     ) -> Self {
@@ -167,7 +167,7 @@ impl Connector {
     }
 
     fn new(identity: Identity, verify_host_name: bool, expected_role: ExpectedRoleSource) -> Self {
-        Self { identity, verify_host_name, expected_role, last_server_role: Arc::default() }
+        Self { identity, should_verify_host_name: verify_host_name, expected_role, last_server_role: Arc::default() }
     }
 
     /// The role of the server that the latest connection reached.
@@ -194,7 +194,7 @@ impl Connector {
         // hangs.
         drop(timeout(limit / 2, self.identity.refresh_on_blocking_thread()).await);
         let (config, name) =
-            (&with_grpc_alpn(&self.identity.client_config(self.verify_host_name)), &server_name(host)?);
+            (&with_grpc_alpn(&self.identity.client_config(self.should_verify_host_name)), &server_name(host)?);
         let has_certificate = self.identity.role().is_some();
         let secure = |stream| async move {
             let (mut stream, server_role) = handshake(config, name, (self.expected_role)(), stream).await?;

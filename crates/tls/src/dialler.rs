@@ -27,10 +27,10 @@ use tonic::transport::{Channel, Endpoint, Error as TransportError};
 use tower::service_fn;
 
 use crate::connector::{ConnectFault, Connector};
-use crate::resolver::{HostName, timeout_excluding_lookup, with_lookup_problem};
+use crate::resolver::{HostResolver, timeout_excluding_lookup, with_lookup_problem};
 
 /// The delay between connection attempts to successive IP addresses (the Connection Attempt Delay of RFC 8305).
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// How long a connection attempt waits for a pending DNS lookup after all cached addresses have failed. The time is
 /// measured from the start of the lookup, and is short so that failover from a dead server is not delayed. A slower
 /// lookup is used by the next attempt.
@@ -99,7 +99,7 @@ impl Dialler {
     /// other addresses first.
     pub fn demote_address(&self) {
         if let Some(latest) = &*self.last_dialled_address.lock() {
-            latest.host_name.demote(latest.address);
+            latest.host_resolver.demote(latest.address);
         }
     }
 
@@ -110,8 +110,8 @@ impl Dialler {
     #[must_use]
     pub fn is_address_outdated(&self) -> bool {
         self.last_dialled_address.lock().as_ref().filter(|latest| latest.is_cached).is_some_and(|latest| {
-            latest.host_name.retry_failed_lookup();
-            !latest.host_name.has_address(latest.address)
+            latest.host_resolver.retry_failed_lookup();
+            !latest.host_resolver.has_address(latest.address)
         })
     }
 
@@ -133,7 +133,7 @@ impl Dialler {
 
 /// The IP address to which a connection was established, with its host name.
 pub(crate) struct DialledAddress {
-    host_name: Arc<HostName>,
+    host_resolver: Arc<HostResolver>,
     address: SocketAddr,
     /// Whether the address came from the cache, because the lookup was still pending or had failed.
     is_cached: bool,
@@ -162,7 +162,7 @@ pub(crate) async fn dial<T, F: Future<Output = Result<T, ConnectFault>>>(
     let race_result = timeout_excluding_lookup(
         host,
         limit,
-        race_addresses(HostName::get_or_insert(host), port, attempt, &mut failure),
+        race_addresses(HostResolver::get_or_insert(host), port, attempt, &mut failure),
     )
     .await;
     match (race_result, failure) {
@@ -179,7 +179,7 @@ pub(crate) async fn dial<T, F: Future<Output = Result<T, ConnectFault>>>(
 /// Races connection attempts to the host's IP addresses, and returns the first connection that succeeds. The most
 /// informative error so far is stored in `failure`, so that it is available even if this future is cancelled.
 async fn race_addresses<T, F: Future<Output = Result<T, ConnectFault>>>(
-    name: Arc<HostName>,
+    name: Arc<HostResolver>,
     port: u16,
     attempt: impl Fn(SocketAddr) -> F,
     failure: &mut Option<ConnectFault>,
@@ -191,7 +191,8 @@ async fn race_addresses<T, F: Future<Output = Result<T, ConnectFault>>>(
     let (mut running, mut tried) = (FuturesUnordered::new(), Vec::new());
     let (mut is_cached, mut next_due) = (name.is_lookup_pending(), Instant::now());
     loop {
-        let next_untried_address = || name.candidates(port).into_iter().find(|address| !tried.contains(address));
+        let next_untried_address =
+            || name.addresses_in_dial_order(port).into_iter().find(|address| !tried.contains(address));
         if running.is_empty() && next_untried_address().is_none() {
             name.wait_for_lookup_up_to(DNS_LOOKUP_GRACE_PERIOD).await;
         }
@@ -204,7 +205,7 @@ async fn race_addresses<T, F: Future<Output = Result<T, ConnectFault>>>(
             tried.push(address);
             let attempt = attempt(address);
             running.push(async move { (address, attempt.await) });
-            next_due = Instant::now() + ATTEMPT_DELAY;
+            next_due = Instant::now() + CONNECTION_ATTEMPT_DELAY;
             continue;
         }
         // Cancelling a branch loses nothing, because the attempts and the lookup are owned outside the `select!`.
@@ -217,7 +218,7 @@ async fn race_addresses<T, F: Future<Output = Result<T, ConnectFault>>>(
                     Ok(connection) if name.has_address(address) => {
                         name.clear_demotion(address);
                         let is_cached = is_cached || name.has_lookup_failed();
-                        return Some((connection, DialledAddress { host_name: Arc::clone(&name), address, is_cached }));
+                        return Some((connection, DialledAddress { host_resolver: Arc::clone(&name), address, is_cached }));
                     }
                     // Discard the connection, because the host name stopped resolving to this address during the
                     // attempt.

@@ -20,7 +20,7 @@ impl ChainExpiry {
     /// Finds the expiry of a certificate chain. `authorities` may contain unrelated, expired and renewed CAs, so the
     /// path that stays valid longest is used. `verifies` returns whether the chain leads to one of the given roots at
     /// the given time.
-    pub(crate) fn find(
+    pub(crate) fn from_chain(
         leaf_expiry: UnixTime,
         intermediates: &[CertificateDer<'static>],
         authorities: &[CertificateDer<'static>],

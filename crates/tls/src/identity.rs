@@ -17,7 +17,7 @@ use crate::material::{FileContents, TlsConfigs};
 use crate::role::Role;
 
 /// How often the certificate files are checked for changes. A check takes only three short reads.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CERTIFICATE_FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long before a certificate's expiry the warnings start. Two weeks leave enough time even if the operator is on
 /// holiday.
@@ -42,13 +42,13 @@ struct IdentityInner {
     files: Files,
     server_role: Option<Role>,
     configs: RwLock<Arc<TlsConfigs>>,
-    last_check: Mutex<FileCheck>,
+    reload_state: Mutex<CertificateReloadState>,
     reloads_succeeded: AtomicU64,
     reloads_failed: AtomicU64,
 }
 
 /// The result of the last check of the certificate files for changes.
-struct FileCheck {
+struct CertificateReloadState {
     active_contents: FileContents,
     /// The invalid file contents or the read error from the last failed reload, stored so that the same failure is
     /// reported only once.
@@ -87,13 +87,13 @@ impl Identity {
     fn load(files: Files, server_role: Option<Role>) -> Result<Self, TlsFault> {
         let active_contents = FileContents::read(&files)?;
         let configs = Arc::new(TlsConfigs::build(&active_contents, &files, server_role)?);
-        let last_check = Mutex::new(FileCheck { active_contents, last_failure: None });
+        let last_check = Mutex::new(CertificateReloadState { active_contents, last_failure: None });
         let (reloads_succeeded, reloads_failed) = (AtomicU64::new(0), AtomicU64::new(0));
         Ok(Self(Arc::new(IdentityInner {
             files,
             server_role,
             configs: RwLock::new(configs),
-            last_check,
+            reload_state: last_check,
             reloads_succeeded,
             reloads_failed,
         })))
@@ -132,7 +132,7 @@ impl Identity {
     /// # Errors
     /// If the new files are unusable and that has not been reported yet.
     pub fn refresh(&self) -> Result<(), TlsFault> {
-        let mut last_check = self.0.last_check.lock();
+        let mut last_check = self.0.reload_state.lock();
         let contents = match FileContents::read(&self.0.files) {
             Ok(contents) => contents,
             Err(fault) => {
@@ -151,7 +151,7 @@ impl Identity {
             Ok(configs) => {
                 let until = configs.chain_expiry.as_ref().map(|expiry| format_time(expiry.expires_at));
                 *self.0.configs.write() = Arc::new(configs);
-                *last_check = FileCheck { active_contents: contents, last_failure: None };
+                *last_check = CertificateReloadState { active_contents: contents, last_failure: None };
                 self.0.reloads_succeeded.fetch_add(1, Ordering::Relaxed);
                 tracing::info!(authority = %self.0.files.authority.display(), until, "new certificate files are in use");
                 Ok(())
@@ -164,7 +164,7 @@ impl Identity {
 
     fn record_reload_failure(
         &self,
-        last_check: &mut FileCheck,
+        last_check: &mut CertificateReloadState,
         failure: ReloadFailure,
         fault: TlsFault,
     ) -> Result<(), TlsFault> {
@@ -184,7 +184,7 @@ impl Identity {
             if check % FILE_CHECKS_PER_EXPIRY_WARNING == 0 {
                 self.warn_of_expiry();
             }
-            sleep(CHECK_INTERVAL).await;
+            sleep(CERTIFICATE_FILE_POLL_INTERVAL).await;
             self.refresh_on_blocking_thread().await;
         }
     }

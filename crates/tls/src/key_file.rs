@@ -56,7 +56,7 @@ pub fn read_seed(path: &Path) -> Result<[u8; 32], KeyFault> {
 /// If the file cannot be read, or others have access to it.
 pub fn read_secret(path: &Path) -> Result<String, KeyFault> {
     let fault = |source| KeyFault::File { path: path.to_owned(), source };
-    if let Some(mode) = insecure_mode(path).map_err(fault)? {
+    if let Some(mode) = fix_or_report_insecure_permissions(path).map_err(fault)? {
         return Err(KeyFault::Exposed { path: path.to_owned(), mode });
     }
     seams::files::read_text(path).map_err(fault)
@@ -78,7 +78,7 @@ pub fn write_seed(path: &Path, seed: &[u8; 32]) -> Result<(), KeyFault> {
 /// Orchestrators mount secrets as root-owned files that the process's group may read, so files of other users may be
 /// group-readable. Orchestrators also grant group access to all files when they remount a volume, so this function
 /// removes group access from a file that the process's user owns.
-pub(crate) fn insecure_mode(path: &Path) -> io::Result<Option<u32>> {
+pub(crate) fn fix_or_report_insecure_permissions(path: &Path) -> io::Result<Option<u32>> {
     let metadata = fs::metadata(path)?;
     let mode = metadata.permissions().mode() & 0o777;
     let is_owner = metadata.uid() == geteuid().as_raw();

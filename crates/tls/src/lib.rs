@@ -41,8 +41,10 @@ pub use fault::TlsFault;
 pub use files::{Files, OwnFiles};
 pub use identity::{ApplicationProtocol, Identity};
 pub use key_file::{KeyFault, read_secret, read_seed, write_seed};
-pub use peer::{Peer, PeerSlot};
-pub use resolver::{lookup_delay, lookup_problems, prefetch, resolve, timeout_excluding_lookup, with_lookup_problem};
+pub use peer::{Peer, PeerIdentityCell};
+pub use resolver::{
+    lookup_problems, prefetch, resolve, time_spent_in_first_lookup, timeout_excluding_lookup, with_lookup_problem,
+};
 pub use role::{Role, RoleSyntax};
 
 /// The name of [`AcceptedStream`] in release 0.1.0.

@@ -21,7 +21,7 @@ use webpki::{EndEntityCert, KeyUsage};
 use crate::expiry::ChainExpiry;
 use crate::fault::{TlsFault, format_time};
 use crate::files::{Files, OwnFiles};
-use crate::key_file::insecure_mode;
+use crate::key_file::fix_or_report_insecure_permissions;
 use crate::role::Role;
 
 /// The end of the year 9999 in Unix seconds: no certificate is valid beyond it.
@@ -76,7 +76,7 @@ fn read_pem_file(path: &Path) -> Result<Vec<u8>, TlsFault> {
 
 /// Checks that other users cannot access the key file, as [`crate::read_seed`] does.
 fn check_key_permissions(path: &Path) -> Result<(), TlsFault> {
-    match insecure_mode(path).map_err(|source| TlsFault::File { path: path.to_owned(), source })? {
+    match fix_or_report_insecure_permissions(path).map_err(|source| TlsFault::File { path: path.to_owned(), source })? {
         Some(mode) => Err(TlsFault::Exposed { path: path.to_owned(), mode }),
         None => Ok(()),
     }
@@ -109,11 +109,12 @@ impl TlsConfigs {
             roots: &roots,
             algorithms: &provider.signature_verification_algorithms,
         };
-        let leaf_expiry = verifier.check(own_files, &files.authority, server_role.is_some())?;
+        let leaf_expiry = verifier.verify_and_read_expiry(own_files, &files.authority, server_role.is_some())?;
         let authorities = parse_certificates(&contents.ca_certificates, &files.authority)?;
-        let expires = ChainExpiry::find(leaf_expiry, chain.get(1..).unwrap_or_default(), &authorities, |roots, at| {
-            CertificateVerifier { roots, ..verifier }.verify(at, KeyUsage::client_auth()).is_ok()
-        });
+        let expires =
+            ChainExpiry::from_chain(leaf_expiry, chain.get(1..).unwrap_or_default(), &authorities, |roots, at| {
+                CertificateVerifier { roots, ..verifier }.verify(at, KeyUsage::client_auth()).is_ok()
+            });
         let role = chain.first().and_then(Role::of_certificate);
         if let Some(expected) = server_role.filter(|expected| role != Some(*expected)) {
             return Err(TlsFault::WrongRole { path: own_files.certificate.clone(), found: role, expected });
@@ -172,7 +173,12 @@ struct CertificateVerifier<'a> {
 impl CertificateVerifier<'_> {
     /// Verifies the certificate, and returns its expiry time.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
-    fn check(&self, own_files: &OwnFiles, authority: &Path, is_server: bool) -> Result<UnixTime, TlsFault> {
+    fn verify_and_read_expiry(
+        &self,
+        own_files: &OwnFiles,
+        authority: &Path,
+        is_server: bool,
+    ) -> Result<UnixTime, TlsFault> {
         let path = own_files.certificate.clone();
         let fault = |error| match error {
             webpki::Error::CertExpired { not_after, .. } => {

@@ -13,7 +13,7 @@ use crate::role::Role;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Peer {
     /// The connection is not secured, so the peer cannot be identified.
-    Plain,
+    WithoutTls,
     /// The peer presented no certificate.
     WithoutCertificate,
     /// The peer's certificate was issued by the cluster's CA but does not contain exactly one valid role.
@@ -34,10 +34,10 @@ impl Peer {
 /// A write-once cell for the identity of a connection's peer. The TLS handshake sets the identity before the first
 /// request.
 #[derive(Debug, Clone)]
-pub struct PeerSlot(PeerSlotState);
+pub struct PeerIdentityCell(PeerIdentityCellState);
 
 #[derive(Debug, Clone)]
-enum PeerSlotState {
+enum PeerIdentityCellState {
     Plain,
     Secured(Arc<OnceLock<PeerCredentials>>),
 }
@@ -49,18 +49,18 @@ struct PeerCredentials {
     subject: Option<Arc<str>>,
 }
 
-impl PeerSlot {
+impl PeerIdentityCell {
     pub(crate) const fn plain() -> Self {
-        Self(PeerSlotState::Plain)
+        Self(PeerIdentityCellState::Plain)
     }
 
     pub(crate) fn secured() -> Self {
-        Self(PeerSlotState::Secured(Arc::new(OnceLock::new())))
+        Self(PeerIdentityCellState::Secured(Arc::new(OnceLock::new())))
     }
 
     /// Stores the peer's role and subject, taken from the first certificate that the peer presented in the handshake.
     pub(crate) fn record_certificates(&self, certificates: Option<&[CertificateDer<'_>]>) {
-        if let PeerSlotState::Secured(slot) = &self.0 {
+        if let PeerIdentityCellState::Secured(slot) = &self.0 {
             let subject = certificates.and_then(<[_]>::first).and_then(subject_of);
             // Ignore the result: a connection has only one handshake, so the credentials cannot have been set before.
             let _already_set = slot.set(PeerCredentials { peer: Peer::from_certificates(certificates), subject });
@@ -71,8 +71,10 @@ impl PeerSlot {
     #[must_use]
     pub fn peer(&self) -> Peer {
         match &self.0 {
-            PeerSlotState::Plain => Peer::Plain,
-            PeerSlotState::Secured(slot) => slot.get().map_or(Peer::WithoutCertificate, |credentials| credentials.peer),
+            PeerIdentityCellState::Plain => Peer::WithoutTls,
+            PeerIdentityCellState::Secured(slot) => {
+                slot.get().map_or(Peer::WithoutCertificate, |credentials| credentials.peer)
+            }
         }
     }
 
@@ -81,8 +83,8 @@ impl PeerSlot {
     #[must_use]
     pub fn subject(&self) -> Option<Arc<str>> {
         match &self.0 {
-            PeerSlotState::Plain => None,
-            PeerSlotState::Secured(slot) => slot.get()?.subject.clone(),
+            PeerIdentityCellState::Plain => None,
+            PeerIdentityCellState::Secured(slot) => slot.get()?.subject.clone(),
         }
     }
 }

@@ -25,21 +25,21 @@ const LOOKUP_THREADS_MAX: usize = 128;
 /// The capacity of the host name cache. When the cache is full, the unused name with the oldest lookup is evicted.
 const CACHED_HOSTS_MAX: usize = 1_024;
 /// How long a DNS lookup result is reused, so that retries do not flood the name server.
-const RESULT_TTL: Duration = Duration::from_millis(100);
+const LOOKUP_RESULT_TTL: Duration = Duration::from_millis(100);
 /// The pause before a failed DNS lookup is retried, while a connection still uses one of the host's old addresses.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a lookup may take before the previous addresses are used (the Resolution Delay of RFC 8305).
-const RESOLUTION_DELAY: Duration = Duration::from_millis(50);
+const CACHED_ADDRESS_FALLBACK_DELAY: Duration = Duration::from_millis(50);
 /// A DNS lookup that takes at least this long is reported as slow. Equals the shortest timeout that `resolv.conf`
 /// allows.
 const SLOW_LOOKUP_THRESHOLD: Duration = Duration::from_secs(1);
 /// How long a slow or failed DNS lookup appears in diagnostics, unless a newer lookup replaces it.
-const PROBLEM_REPORT_PERIOD: Duration = Duration::from_secs(60);
+const LOOKUP_PROBLEM_RETENTION: Duration = Duration::from_secs(60);
 /// The maximum time that is added to a timeout to allow for a host's first DNS lookup. By default, glibc tries three
 /// name servers twice, for 5 s each.
 const FIRST_LOOKUP_TIME_MAX: Duration = Duration::from_secs(30);
 
-static HOST_CACHE: Mutex<BTreeMap<String, Arc<HostName>>> = Mutex::new(BTreeMap::new());
+static HOST_CACHE: Mutex<BTreeMap<String, Arc<HostResolver>>> = Mutex::new(BTreeMap::new());
 /// The id of the process that filled [`HOST_CACHE`].
 static HOST_CACHE_OWNER_PID: AtomicU32 = AtomicU32::new(0);
 static THREAD_PERMITS: Semaphore = Semaphore::const_new(LOOKUP_THREADS_MAX);
@@ -50,7 +50,7 @@ static THREAD_PERMITS: Semaphore = Semaphore::const_new(LOOKUP_THREADS_MAX);
 /// # Errors
 /// Fails if this lookup fails and no earlier lookup of the host has succeeded.
 pub async fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
-    let name = HostName::get_or_insert(host);
+    let name = HostResolver::get_or_insert(host);
     Ok(name.resolve().await?.iter().map(SocketAddr::ip).collect())
 }
 
@@ -62,11 +62,11 @@ pub async fn prefetch(address: &str) {
     }
 }
 
-/// Returns how much time the first DNS lookup of the host in `address` took up during the last `period`. Does not start
-/// a lookup.
+/// Returns how much time the first DNS lookup of the host in `address` took up during the last `recent_period`. Does
+/// not start a lookup.
 #[must_use]
-pub fn lookup_delay(address: &str, period: Duration) -> Duration {
-    cached_host(address).map_or(Duration::ZERO, |name| name.state.borrow().first_lookup_time_within(period))
+pub fn time_spent_in_first_lookup(address: &str, recent_period: Duration) -> Duration {
+    cached_host(address).map_or(Duration::ZERO, |name| name.state.borrow().time_spent_in_first_lookup(recent_period))
 }
 
 /// Runs `future` with a [`timeout`] that excludes the time spent on the first DNS lookup of the host in `address`. Does
@@ -82,7 +82,7 @@ pub async fn timeout_excluding_lookup<F: Future>(
     let (mut future, mut remaining) = (Box::pin(future), limit);
     loop {
         let result = timeout(remaining, &mut future).await;
-        remaining = if result.is_ok() { Duration::ZERO } else { lookup_delay(address, remaining) };
+        remaining = if result.is_ok() { Duration::ZERO } else { time_spent_in_first_lookup(address, remaining) };
         if remaining.is_zero() {
             return result;
         }
@@ -102,7 +102,7 @@ pub fn lookup_problems() -> Vec<String> {
     lock_host_cache().values().filter_map(|name| name.describe_problem()).collect()
 }
 
-fn lock_host_cache() -> MutexGuard<'static, BTreeMap<String, Arc<HostName>>> {
+fn lock_host_cache() -> MutexGuard<'static, BTreeMap<String, Arc<HostResolver>>> {
     let mut names = HOST_CACHE.lock();
     let process = std::process::id();
     if HOST_CACHE_OWNER_PID.swap(process, Ordering::Relaxed) != process {
@@ -113,7 +113,7 @@ fn lock_host_cache() -> MutexGuard<'static, BTreeMap<String, Arc<HostName>>> {
     names
 }
 
-fn cached_host(address: &str) -> Option<Arc<HostName>> {
+fn cached_host(address: &str) -> Option<Arc<HostResolver>> {
     let host = host_of(address)?;
     lock_host_cache().get(&host).cloned()
 }
@@ -130,7 +130,7 @@ pub(crate) fn strip_brackets(host: &str) -> &str {
 type LookupFn = Box<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
 
 /// A host name or IP address, with its cached lookup results.
-pub(crate) struct HostName {
+pub(crate) struct HostResolver {
     host: String,
     lookup: LookupFn,
     state: watch::Sender<LookupState>,
@@ -161,18 +161,18 @@ impl FinishedLookup {
 }
 
 impl LookupState {
-    fn first_lookup_time_within(&self, period: Duration) -> Duration {
+    fn time_spent_in_first_lookup(&self, recent_period: Duration) -> Duration {
         let finished_timing =
             self.first_lookup.as_ref().map(|first_timing| (first_timing.started_at, first_timing.duration));
         let first_timing = finished_timing.or(self.pending_since.map(|started| (started, Duration::MAX)));
         first_timing.map_or(Duration::ZERO, |(started, duration)| {
             let age = started.elapsed();
-            age.min(period).saturating_sub(age.saturating_sub(duration.min(FIRST_LOOKUP_TIME_MAX)))
+            age.min(recent_period).saturating_sub(age.saturating_sub(duration.min(FIRST_LOOKUP_TIME_MAX)))
         })
     }
 }
 
-impl HostName {
+impl HostResolver {
     pub(crate) fn get_or_insert(host: &str) -> Arc<Self> {
         Self::get_or_insert_with(strip_brackets(host), Box::new(|host| Ok((host, 0).to_socket_addrs()?.collect())))
     }
@@ -204,7 +204,7 @@ impl HostName {
         self.start_lookup();
         let is_known = !self.state.borrow().addresses.is_empty();
         if is_known {
-            self.wait_for_lookup_up_to(RESOLUTION_DELAY).await;
+            self.wait_for_lookup_up_to(CACHED_ADDRESS_FALLBACK_DELAY).await;
         } else {
             self.wait_for_lookup().await;
         }
@@ -247,7 +247,7 @@ impl HostName {
     }
 
     /// The addresses in the order in which to try them: alternating families (RFC 8305, section 4), and recent failures last.
-    pub(crate) fn candidates(&self, port: u16) -> Vec<SocketAddr> {
+    pub(crate) fn addresses_in_dial_order(&self, port: u16) -> Vec<SocketAddr> {
         let (state, mut counts) = (self.state.borrow(), [0_usize; 2]);
         let rank = |mut address: SocketAddr| {
             address.set_port(port);
@@ -280,8 +280,8 @@ impl HostName {
     fn start_lookup(self: &Arc<Self>) {
         let started = Instant::now();
         let claim = |state: &mut LookupState| {
-            let is_due =
-                state.pending_since.is_none() && state.latest_lookup.as_ref().is_none_or(|it| it.age() >= RESULT_TTL);
+            let is_due = state.pending_since.is_none()
+                && state.latest_lookup.as_ref().is_none_or(|it| it.age() >= LOOKUP_RESULT_TTL);
             if is_due {
                 state.pending_since = Some(started);
             }
@@ -326,7 +326,7 @@ impl HostName {
     fn describe_problem(&self) -> Option<String> {
         let (state, host) = (self.state.borrow(), &self.host);
         let finished =
-            state.latest_lookup.as_ref().filter(|latest| latest.age() < PROBLEM_REPORT_PERIOD).and_then(|latest| {
+            state.latest_lookup.as_ref().filter(|latest| latest.age() < LOOKUP_PROBLEM_RETENTION).and_then(|latest| {
                 let (seconds, is_slow) = (latest.duration.as_secs(), latest.duration >= SLOW_LOOKUP_THRESHOLD);
                 match &latest.error {
                     None => is_slow.then(|| format!("took {seconds} s")),

@@ -30,7 +30,7 @@ use crate::instructions;
 
 const OUTBOX_DIRECTORY: &str = "outbox";
 /// The databases other than the journal. Each is copied as a point-in-time snapshot.
-const DATABASES: [&str; 3] = [instructions::store::FILE_NAME, "results.sqlite", "movements.sqlite"];
+const NON_JOURNAL_DATABASE_FILES: [&str; 3] = [instructions::store::FILE_NAME, "results.sqlite", "movements.sqlite"];
 const KEYS_DIRECTORY: &str = "keys";
 /// The file that records the locations of files outside the data directory. Each line has a default file name, a space
 /// and a path.
@@ -52,9 +52,9 @@ pub struct DeskLocations {
 
 impl DeskLocations {
     /// Records these locations in the data directory, so that a backup can find the files.
-    pub fn record_in(self, data_dir: &Path) -> Result<(), DeskFault> {
+    pub fn write_locations_file(self, data_dir: &Path) -> Result<(), DeskFault> {
         let (file, mut lines) = (data_dir.join(LOCATIONS_FILE), Vec::new());
-        for (name, path) in self.with_default_names().into_iter().filter_map(|(name, path)| Some((name, path?))) {
+        for (name, path) in self.into_named_paths().into_iter().filter_map(|(name, path)| Some((name, path?))) {
             if !is_same_file(&path, &data_dir.join(name)) {
                 let path = std::path::absolute(&path).map_err(|fault| DeskFault::file(&path, fault))?;
                 lines.push(format!("{name} {}\n", path.display()));
@@ -65,7 +65,7 @@ impl DeskLocations {
     }
 
     /// Pairs each location with its default name in the data directory.
-    fn with_default_names(self) -> [(&'static str, Option<PathBuf>); 3] {
+    fn into_named_paths(self) -> [(&'static str, Option<PathBuf>); 3] {
         [(KEYS_DIRECTORY, self.key_directory), (AddressBook::FILE, self.address_book), ("admin.token", self.token_file)]
     }
 
@@ -79,7 +79,7 @@ impl DeskLocations {
         let recorded =
             |name: &str| recorded.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ').map(Into::into));
         let found = self
-            .with_default_names()
+            .into_named_paths()
             .into_iter()
             .filter_map(|(name, path)| Some((name, path.or_else(|| recorded(name))?)));
         let found: Vec<_> = found.filter(|(name, path)| !is_same_file(path, &data_dir.join(name))).collect();
@@ -135,7 +135,7 @@ pub fn back_up(
     }
     let external_paths = &locations.external_paths(data_dir)?;
     let sources = external_paths.iter().map(|(_, path)| path.as_path()).chain([data_dir]);
-    let (target, partial) = prepare_target(target, sources)?;
+    let (target, partial) = create_staging_directory(target, sources)?;
     let mut backup = DeskBackup { directory: target.clone(), ..DeskBackup::default() };
     let result = backup.copy_all(data_dir, external_paths, &partial, progress).and_then(|()| {
         let rename_result = fs::rename(&partial, &target).and_then(|()| seams::files::sync_directory_of(&target));
@@ -150,7 +150,10 @@ pub fn back_up(
 
 /// Validates the target and creates the staging directory for the backup. Returns the absolute target path and the
 /// staging path.
-fn prepare_target<'a>(target: &Path, sources: impl Iterator<Item = &'a Path>) -> Result<(PathBuf, PathBuf), DeskFault> {
+fn create_staging_directory<'a>(
+    target: &Path,
+    sources: impl Iterator<Item = &'a Path>,
+) -> Result<(PathBuf, PathBuf), DeskFault> {
     let target_error = |fault: io::Error| DeskFault::file(target, fault);
     let absolute = fs::canonicalize(target).or_else(|_absent| std::path::absolute(target)).map_err(target_error)?;
     match fs::read_dir(&absolute).map(|mut entries| entries.next().is_none()) {
@@ -192,8 +195,10 @@ impl DeskBackup {
             .iter()
             .find(|(name, _)| *name == KEYS_DIRECTORY)
             .map_or_else(|| data_dir.join(KEYS_DIRECTORY), |it| it.1.clone());
-        for file in
-            KeyDirectory(key_directory.clone()).party_paths()?.values().filter_map(|path| PartyFile::load(path).ok())
+        for file in KeyDirectory(key_directory.clone())
+            .party_file_paths_by_name()?
+            .values()
+            .filter_map(|path| PartyFile::load(path).ok())
         {
             let copy = PartyFile::load(&data_dir.join(format!("policies/{}.party", file.party.address())));
             let policy = copy
@@ -206,7 +211,7 @@ impl DeskBackup {
         }
         self.copy(&data_dir.join(OUTBOX_DIRECTORY), &destination.join(OUTBOX_DIRECTORY))?;
         self.copy_journal(&data_dir.join(FILE_NAME), &destination.join(FILE_NAME), progress)?;
-        for name in DATABASES.into_iter().filter(|name| data_dir.join(name).exists()) {
+        for name in NON_JOURNAL_DATABASE_FILES.into_iter().filter(|name| data_dir.join(name).exists()) {
             self.copy_database(&data_dir.join(name), &destination.join(name))?;
         }
         for (name, path) in external_paths {
@@ -217,7 +222,7 @@ impl DeskBackup {
             let is_copied = |database: &str| text.strip_prefix(database).is_some_and(is_database_file_suffix);
             if [OUTBOX_DIRECTORY, LOCATIONS_FILE, "lost+found"].contains(&&*text)
                 || is_copied(FILE_NAME)
-                || DATABASES.into_iter().any(is_copied)
+                || NON_JOURNAL_DATABASE_FILES.into_iter().any(is_copied)
             {
                 continue;
             }
@@ -239,7 +244,7 @@ impl DeskBackup {
     /// the copy.
     fn copy_policy_keys(&mut self, from: &Path, destination: &Path) -> Result<(), DeskFault> {
         let settings_error = |fault| DeskFault::InvalidSettings(format!("{fault}. No backup was created"));
-        for (name, original) in KeyDirectory(from.to_owned()).party_paths()? {
+        for (name, original) in KeyDirectory(from.to_owned()).party_file_paths_by_name()? {
             let mut file = PartyFile::load(&original).map_err(settings_error)?;
             let name = PathBuf::from(match original.strip_prefix(from) {
                 Ok(relative) => relative.as_os_str().to_owned(),
@@ -285,7 +290,7 @@ impl DeskBackup {
             return false;
         };
         let (unneeded, others): (Vec<_>, Vec<_>) =
-            self.parties.iter().partition(|(file, policy)| file.is_administrative(&source, &key, Some(policy)));
+            self.parties.iter().partition(|(file, policy)| file.is_admin_or_recovery_key(&source, &key, Some(policy)));
         !unneeded.is_empty()
             && !others
                 .iter()

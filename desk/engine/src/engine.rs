@@ -14,10 +14,10 @@ use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
 use crate::base::keys::KeyService;
 use crate::base::recent_activity::RecentActivity;
-use crate::files::{LineRunner, LineSettlementLookup, Matcher, Planner, Spool, TradeFileService};
+use crate::files::{LinePlanner, LineRunner, LineSettlementLookup, Spool, TradeFileService, TradeMatcher};
 use crate::history::assets::AssetCache;
 use crate::history::calendar::Calendar;
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::holdings::Holdings;
 use crate::history::journal::{self, Journal, read_previous_parties};
 use crate::history::lookup::SettlementLookup;
@@ -26,21 +26,21 @@ use crate::history::proofs::ProofArchiver;
 use crate::history::reader::JournalReader;
 use crate::history::references::ReferenceResolver;
 use crate::history::statements::{MovementStore, StatementService};
-use crate::history::view::Presenter;
+use crate::history::view::SettlementPresenter;
 use crate::history::warnings::PruningWarnings;
 use crate::instructions::{InstructionDatabase, InstructionDependencies, InstructionService};
 use crate::settle::control_log::ControlLog;
 use crate::settle::daily_totals::DailyTotals;
 use crate::settle::decimals::DecimalsGuard;
-use crate::settle::direct::DirectSender;
+use crate::settle::direct::DirectTransactionSender;
 use crate::settle::dry_run::DryRunService;
 use crate::settle::gate::SettlementGate;
-use crate::settle::proposals::Proposals;
+use crate::settle::proposals::ProposalService;
 use crate::settle::recovery::StartupRecovery;
 use crate::settle::resolver::Resolver;
 use crate::settle::settler::{Committer, Settler};
 use crate::settle::signing::ExternalSigning;
-use crate::settle::strategies::{ContentionStrategies, StrategyChoice};
+use crate::settle::strategies::{ContentionStrategies, ContentionStrategySettings};
 
 /// The configuration for opening an [`Engine`].
 #[derive(Debug)]
@@ -50,11 +50,11 @@ pub struct EngineOptions {
     /// The directory for the journal and the outbox. Only one engine can use it at a time.
     pub data_dir: PathBuf,
     /// The keys of the parties for which the engine acts.
-    pub keys: Arc<dyn KeyService>,
+    pub key_service: Arc<dyn KeyService>,
     /// The file of the address book.
-    pub address_book: PathBuf,
+    pub address_book_path: PathBuf,
     /// The strategies that the desk uses to avoid contention between a party's concurrent transactions.
-    pub strategies: StrategyChoice,
+    pub contention_strategies: ContentionStrategySettings,
     /// Whether to move the existing journal aside and rebuild it from the ledger.
     pub rebuild_journal: bool,
 }
@@ -66,21 +66,21 @@ pub struct Engine {
     journal: Arc<Journal>,
     names: Arc<NameRegistry>,
     assets: Arc<AssetCache>,
-    presenter: Arc<Presenter>,
+    presenter: Arc<SettlementPresenter>,
     recent_activity: Arc<RecentActivity>,
-    follower: Arc<Follower>,
+    follower: Arc<LedgerFollower>,
     settlement_lookup: Arc<SettlementLookup>,
-    direct_sender: Arc<DirectSender>,
+    direct_sender: Arc<DirectTransactionSender>,
     settler: Arc<Settler>,
-    dry_runs: Arc<DryRunService>,
+    dry_run_service: Arc<DryRunService>,
     instruction_service: Arc<InstructionService>,
-    signing: ExternalSigning,
+    external_signing: ExternalSigning,
     holdings: Arc<Holdings>,
     statements: StatementService,
     spool: Arc<Spool>,
-    files: TradeFileService,
+    trade_file_service: TradeFileService,
     event_reader: JournalReader,
-    proofs: ProofArchiver,
+    proof_archiver: ProofArchiver,
     recovery: StartupRecovery,
     /// Whether the engine has caught up with the ledger since it started.
     has_started: watch::Sender<bool>,
@@ -93,8 +93,14 @@ impl Engine {
     /// # Errors
     /// Fails if a file cannot be used, another engine is using the directory, or the strategy choice is invalid.
     pub fn open(client: Client, options: EngineOptions) -> Result<Arc<Self>, DeskFault> {
-        let EngineOptions { disk, data_dir: directory, keys, address_book, strategies, rebuild_journal: new_journal } =
-            options;
+        let EngineOptions {
+            disk,
+            data_dir: directory,
+            key_service: keys,
+            address_book_path: address_book,
+            contention_strategies: strategies,
+            rebuild_journal: new_journal,
+        } = options;
         disk.create_directory(&directory).map_err(|error| DeskFault::file(&directory, error))?;
         let outbox = disk.open_outbox(&directory.join("outbox")).map_err(|error| {
             match error.source.kind() == ErrorKind::ResourceBusy {
@@ -122,22 +128,22 @@ impl Engine {
         let (started, stopping) = (watch::Sender::new(false), CancellationToken::new());
         let calendar = Calendar::new(&client, &recent_activity, rules.business_days.clone());
         let assets = AssetCache::new(&client, &journal, &names);
-        let follower = Follower::new(&client, &journal, &names, &assets, &recent_activity);
+        let follower = LedgerFollower::new(&client, &journal, &names, &assets, &recent_activity);
         let warnings = PruningWarnings::new(&client, &names, &follower);
-        let presenter = Presenter::new(&client, &names, &assets, &warnings);
+        let presenter = SettlementPresenter::new(&client, &names, &assets, &warnings);
         let lookup = SettlementLookup::new(&client, &journal, &names, &follower, &warnings);
         let controls = ControlLog::new(&client, &names, &journal, &follower, &lookup, &calendar);
         let gate = SettlementGate::new(rules, &controls, &lookup, DailyTotals::new(&journal, &calendar));
         let resolver = Resolver::new(&names, &assets, ReferenceResolver::new(&journal, &lookup));
-        let direct_sender = DirectSender::new(&client, &outbox, &names, &assets, &follower);
-        let proposals = Proposals::new(&client, &journal, &names, &follower, &lookup, &direct_sender, &presenter);
+        let direct_sender = DirectTransactionSender::new(&client, &outbox, &names, &assets, &follower);
+        let proposals = ProposalService::new(&client, &journal, &names, &follower, &lookup, &direct_sender, &presenter);
         let committer =
             Committer::new(&journal, &follower, &lookup, &proposals, &strategies, &direct_sender, &presenter);
         let decimals = DecimalsGuard::new(&client, &names, &assets, &resolver, &lookup, &presenter);
         let settler = Settler::new(&client, &names, &decimals, &gate, committer, &presenter, &recent_activity);
         let spool = Spool::new(&client, &disk, directory.clone());
-        let planner = Planner::new(&names, &assets, &resolver, &presenter);
-        let matcher = Matcher::new(
+        let planner = LinePlanner::new(&names, &assets, &resolver, &presenter);
+        let matcher = TradeMatcher::new(
             &client,
             LineSettlementLookup::new(&journal, &lookup),
             &follower,
@@ -155,7 +161,7 @@ impl Engine {
             decimals_guard: Arc::clone(&decimals),
             gate: Arc::clone(&gate),
             follower: Arc::clone(&follower),
-            lookup: Arc::clone(&lookup),
+            settlement_lookup: Arc::clone(&lookup),
             proposals: Arc::clone(&proposals),
             holdings: Arc::clone(&holdings),
             strategies: Arc::clone(&strategies),
@@ -181,11 +187,13 @@ impl Engine {
         let instruction_service = InstructionService::new(instruction_file, dependencies);
         let lines = LineRunner::new(&spool, planner, matcher, &journal, &settler, &instruction_service, &stopping);
         Ok(Arc::new(Self {
-            signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
-            files: TradeFileService::new(&spool, &directory, &follower, &warnings, &holdings, lines),
+            external_signing: ExternalSigning::new(
+                &client, &assets, &decimals, &follower, &lookup, &proposals, &presenter,
+            ),
+            trade_file_service: TradeFileService::new(&spool, &directory, &follower, &warnings, &holdings, lines),
             recovery: StartupRecovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
             event_reader: JournalReader::new(&journal, &names, &assets, &follower, started.subscribe()),
-            proofs: ProofArchiver::new(&client, &journal, &follower),
+            proof_archiver: ProofArchiver::new(&client, &journal, &follower),
             statements: StatementService::new(&client, &journal, &names, &follower, &holdings, &calendar, movements),
             has_started: started,
             client,
@@ -198,7 +206,7 @@ impl Engine {
             settlement_lookup: lookup,
             direct_sender,
             settler,
-            dry_runs,
+            dry_run_service: dry_runs,
             instruction_service,
             holdings,
             spool,
@@ -220,7 +228,7 @@ impl Engine {
             }
             self.has_started.send_replace(true);
             let maintenance =
-                futures::future::join3(self.names.run_reload_loop(), self.proofs.run(), statement_recorder);
+                futures::future::join3(self.names.run_reload_loop(), self.proof_archiver.run(), statement_recorder);
             tokio::select! {
                 biased;
                 (never, ..) = maintenance => never,
@@ -286,8 +294,8 @@ impl Engine {
     }
 
     /// Returns the store of settlement proofs, which also covers settlements that the ledger has pruned.
-    pub fn proofs(&self) -> &ProofArchiver {
-        &self.proofs
+    pub fn proof_archiver(&self) -> &ProofArchiver {
+        &self.proof_archiver
     }
 
     /// Returns the registry of parties, their keys and the address book.
@@ -301,7 +309,7 @@ impl Engine {
     }
 
     /// Returns the component that builds human-readable views of settlements and transactions.
-    pub fn presenter(&self) -> &Presenter {
+    pub fn presenter(&self) -> &SettlementPresenter {
         &self.presenter
     }
 
@@ -311,7 +319,7 @@ impl Engine {
     }
 
     /// Returns the follower, which reads the ledger into the journal and tracks its progress.
-    pub fn follower(&self) -> &Follower {
+    pub fn follower(&self) -> &LedgerFollower {
         &self.follower
     }
 
@@ -321,7 +329,7 @@ impl Engine {
     }
 
     /// Returns the component that submits transactions directly, without a strategy for avoiding contention on outputs.
-    pub fn direct_sender(&self) -> &DirectSender {
+    pub fn direct_sender(&self) -> &DirectTransactionSender {
         &self.direct_sender
     }
 
@@ -336,13 +344,13 @@ impl Engine {
     }
 
     /// Returns the component that previews instructions without executing them.
-    pub fn dry_runs(&self) -> &Arc<DryRunService> {
-        &self.dry_runs
+    pub fn dry_run_service(&self) -> &Arc<DryRunService> {
+        &self.dry_run_service
     }
 
     /// Returns the component that prepares transactions for external signers.
-    pub fn signing(&self) -> &ExternalSigning {
-        &self.signing
+    pub fn external_signing(&self) -> &ExternalSigning {
+        &self.external_signing
     }
 
     /// Returns the component that reads the parties' holdings.
@@ -361,7 +369,7 @@ impl Engine {
     }
 
     /// Returns the component that executes trade files.
-    pub fn files(&self) -> &TradeFileService {
-        &self.files
+    pub fn trade_file_service(&self) -> &TradeFileService {
+        &self.trade_file_service
     }
 }

@@ -35,13 +35,13 @@ use futures::stream::BoxStream;
 use ledger::Party;
 use proto::Problem;
 use trades::{
-    DateOrder, DecimalMark, FileMapping, FileQuestions, FileReview, InterpretationReport, NameResolver, NamedMapping,
-    ReadingOptions, ReviewFault, UnreadableFile,
+    AmbiguityQuestions, DateOrder, DecimalMark, FieldMappingReport, FileMapping, NameResolver, NamedMapping,
+    ReviewFault, ReviewedTradeFile, TradeFileReadOptions, UnreadableFile,
 };
 
 use crate::base::disk::DeskDisk;
 use crate::base::error::EngineError;
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::holdings::Holdings;
 use crate::history::names::NameRegistry;
 use crate::history::warnings::PruningWarnings;
@@ -49,12 +49,12 @@ use crate::model::caller::Caller;
 use crate::model::visibility::Visibility;
 
 pub(crate) use immediate::line_state::LineSettlementLookup;
-pub(crate) use immediate::matching::Matcher;
+pub(crate) use immediate::matching::TradeMatcher;
 pub(crate) use lines::LineRunner;
 use lines::{FileRequest, LineSource};
-pub(crate) use plan::{Planner, resolve_asset};
+pub(crate) use plan::{LinePlanner, resolve_asset};
 use spool::spool_error;
-use sums::FileSums;
+use sums::FileMovementTotals;
 
 pub use mappings::{MappingStore, SavedMapping};
 pub use report::{LineReport, ResponseFile};
@@ -71,11 +71,11 @@ pub struct FileOptions {
     /// Whether the file's lines become queued instructions.
     pub should_queue: bool,
     /// The id by which queued instructions refer to this file.
-    pub id: Option<u64>,
+    pub file_id: Option<u64>,
     /// Whether a dry run adds the file's totals and the available funds, by party and asset, to the last line's report.
     pub include_totals: bool,
     /// The default party for lines that name only a counterparty. Optional if the caller can act for only one party.
-    pub party: Option<String>,
+    pub default_party: Option<String>,
     /// The decimal separator of amounts, or `None` to detect it from the file.
     pub decimal_mark: Option<DecimalMark>,
     /// The order of day and month in dates, or `None` to detect it from the file.
@@ -84,7 +84,7 @@ pub struct FileOptions {
     /// mapping.
     pub mapping_overrides: FileMapping,
     /// The name of a saved mapping, or `none`. By default, the mapping that was saved for the file's header is used.
-    pub mapping: Option<String>,
+    pub saved_mapping_name: Option<String>,
 }
 
 impl FileOptions {
@@ -98,8 +98,8 @@ impl FileOptions {
                 self.should_queue =
                     value.parse().map_err(|_other| Problem::bad_request(option, "must be true or false"))?
             }
-            "party" => self.party = Some(value.to_owned()),
-            "mapping" => self.mapping = Some(value.trim().to_ascii_lowercase()),
+            "party" => self.default_party = Some(value.to_owned()),
+            "mapping" => self.saved_mapping_name = Some(value.trim().to_ascii_lowercase()),
             _ => self
                 .mapping_overrides
                 .set_option(option, value)
@@ -112,7 +112,7 @@ impl FileOptions {
 /// A trade file that was read without ambiguities and is ready to execute.
 #[derive(Debug)]
 pub struct ReviewedFile {
-    review: FileReview,
+    review: ReviewedTradeFile,
     /// The file's content. For a workbook, this is the unpacked sheets.
     file: SpooledFile,
     possible_senders: Vec<Party>,
@@ -125,23 +125,23 @@ struct ExecutionOptions {
     dry_run: bool,
     include_totals: bool,
     should_queue: bool,
-    id: Option<u64>,
+    file_id: Option<u64>,
 }
 
 impl ReviewedFile {
     /// Returns how the file's columns are interpreted, or `None` for ISO 20022.
-    pub const fn interpretation_report(&self) -> Option<&InterpretationReport> {
-        self.review.interpretation_report()
+    pub const fn column_interpretation(&self) -> Option<&FieldMappingReport> {
+        self.review.field_mapping_report()
     }
 
     /// Returns this file's column mapping under the given name, for reuse with other files that have the same header.
     ///
     /// # Errors
     /// Fails unless the file is CSV or a workbook.
-    pub fn mapping(&self, name: &str) -> Result<SavedMapping, Problem> {
+    pub fn to_saved_mapping(&self, name: &str) -> Result<SavedMapping, Problem> {
         let interpretation = self
-            .interpretation_report()
-            .filter(|it| !it.lists_xml_elements)
+            .column_interpretation()
+            .filter(|it| !it.is_for_xml_file)
             .ok_or_else(|| Problem::bad_request("save_mapping", "is only valid for CSV and workbooks"))?;
         Ok(SavedMapping::from_named(name, &interpretation.mapping_to_save))
     }
@@ -152,14 +152,14 @@ impl ReviewedFile {
 pub enum FileFault {
     /// The file cannot be read, or a node or the disk has failed.
     #[error("{0}")]
-    Failed(EngineError),
+    ProcessingFailed(EngineError),
     /// The file is ambiguous, and the caller must specify how to read it.
     #[error("{0}")]
-    Ambiguous(Box<FileQuestions>),
+    Ambiguous(Box<AmbiguityQuestions>),
 }
 
 /// A running execution of a trade file, with its stream of line reports.
-pub struct FileRun {
+pub struct TradeFileExecution {
     /// The number of lines, which is also the number of reports.
     pub line_count: u64,
     /// One report per line, in file order. If the disk fails, the last item is an error. Dropping the stream prevents
@@ -181,9 +181,9 @@ pub(crate) struct ExecutionPlan {
     pub(crate) start_batch: u64,
 }
 
-impl std::fmt::Debug for FileRun {
+impl std::fmt::Debug for TradeFileExecution {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("FileRun").field("lines", &self.line_count).finish_non_exhaustive()
+        formatter.debug_struct("TradeFileExecution").field("lines", &self.line_count).finish_non_exhaustive()
     }
 }
 
@@ -192,8 +192,8 @@ impl std::fmt::Debug for FileRun {
 pub struct TradeFileService {
     disk: Arc<dyn DeskDisk>,
     names: Arc<NameRegistry>,
-    follower: Arc<Follower>,
-    warnings: Arc<PruningWarnings>,
+    follower: Arc<LedgerFollower>,
+    pruning_warnings: Arc<PruningWarnings>,
     holdings: Arc<Holdings>,
     spool: Arc<Spool>,
     mappings: Arc<MappingStore>,
@@ -204,7 +204,7 @@ impl TradeFileService {
     pub(crate) fn new(
         spool: &Arc<Spool>,
         directory: &Path,
-        follower: &Arc<Follower>,
+        follower: &Arc<LedgerFollower>,
         warnings: &Arc<PruningWarnings>,
         holdings: &Arc<Holdings>,
         line_runner: Arc<LineRunner>,
@@ -216,7 +216,7 @@ impl TradeFileService {
             names: Arc::clone(line_runner.planner.names()),
             holdings: Arc::clone(holdings),
             follower: Arc::clone(follower),
-            warnings: Arc::clone(warnings),
+            pruning_warnings: Arc::clone(warnings),
             line_runner,
         }
     }
@@ -235,7 +235,7 @@ impl TradeFileService {
         caller: Arc<dyn Caller>,
         file: SpooledFile,
         options: FileOptions,
-    ) -> Result<FileRun, FileFault> {
+    ) -> Result<TradeFileExecution, FileFault> {
         let reviewed_file = self.review(&*caller, file, options, &self.mappings).await?;
         self.start_execution(caller, reviewed_file).await
     }
@@ -254,15 +254,15 @@ impl TradeFileService {
         let FileOptions {
             dry_run,
             should_queue,
-            id,
+            file_id: id,
             include_totals: with_sums,
-            party,
+            default_party: party,
             decimal_mark,
             date_order,
             mapping_overrides,
-            mapping,
+            saved_mapping_name: mapping,
         } = options;
-        let execution_options = ExecutionOptions { dry_run, include_totals: with_sums, should_queue, id };
+        let execution_options = ExecutionOptions { dry_run, include_totals: with_sums, should_queue, file_id: id };
         let (calendar, owners) = (
             self.line_runner.instruction_service.calendar(),
             self.possible_sender_names(caller, party.as_deref())?,
@@ -273,27 +273,30 @@ impl TradeFileService {
         calendar.refresh().await?;
         let (zone, today) = (calendar.zone(), calendar.today().into());
         let names: Arc<dyn NameResolver> = Arc::new(AddressBookNames(self.names.address_book()));
-        let mut reading_options = ReadingOptions {
+        let mut reading_options = TradeFileReadOptions {
             decimal_mark,
             date_order,
-            overrides: mapping_overrides,
+            mapping_overrides,
             name_resolver: Some(names),
-            is_queued: should_queue,
+            should_queue_lines: should_queue,
             zone: Some(Arc::new(zone)),
-            ..ReadingOptions::new(today, owners)
+            ..TradeFileReadOptions::new(today, owners)
         };
-        let owners =
-            reading_options.candidate_parties.iter().filter_map(|name| self.names.party("party", name).ok()).collect();
+        let owners = reading_options
+            .candidate_parties
+            .iter()
+            .filter_map(|name| self.names.resolve_party("party", name).ok())
+            .collect();
         let (spool, mappings, scratch) = (Arc::clone(&self.spool), Arc::clone(mappings), self.spool.scratch_path());
         let review = move || {
             if mapping.as_deref() != Some(mappings::NO_MAPPING) {
                 reading_options.saved_mappings = mappings.named_mappings()?;
-                reading_options.mapping =
+                reading_options.selected_mapping =
                     mapping.map(|name| find_saved_mapping(&reading_options, &name)).transpose()?;
             }
             if !trades::is_workbook(&mut file.reader())? {
                 return Ok(ReviewedFile {
-                    review: trades::review(file.reader(), reading_options)?,
+                    review: trades::review_trade_file(file.reader(), reading_options)?,
                     file,
                     possible_senders: owners,
                     execution_options,
@@ -311,12 +314,16 @@ impl TradeFileService {
     }
 
     /// Starts executing the lines of a reviewed file.
-    pub async fn start_execution(&self, caller: Arc<dyn Caller>, reviewed: ReviewedFile) -> Result<FileRun, FileFault> {
+    pub async fn start_execution(
+        &self,
+        caller: Arc<dyn Caller>,
+        reviewed: ReviewedFile,
+    ) -> Result<TradeFileExecution, FileFault> {
         let ReviewedFile {
             review,
             file,
             possible_senders: owners,
-            execution_options: ExecutionOptions { dry_run, include_totals: with_sums, should_queue, id },
+            execution_options: ExecutionOptions { dry_run, include_totals: with_sums, should_queue, file_id: id },
         } = reviewed;
         // Wait for the journal to catch up with the ledger, because another desk or the counterparty may just have
         // submitted its side of a trade.
@@ -325,7 +332,7 @@ impl TradeFileService {
         // any of those parties.
         let parties: Vec<_> =
             self.names.own_parties().into_iter().filter(|it| caller.check_may_act_for(it).is_ok()).collect();
-        let unused_reference_warnings = self.warnings.for_unused_reference(parties).await;
+        let unused_reference_warnings = self.pruning_warnings.for_unused_reference(parties).await;
         let response = ResponseFile::new(&self.disk, &review, &file, self.line_runner.instruction_service.time_zone())?;
         let (batch, visibility) = (self.follower.last_written_batch(), caller.visibility());
         let sender = FileRequest {
@@ -339,24 +346,28 @@ impl TradeFileService {
         let (reports, needs_approval) =
             self.line_runner.start_execution(sender, LineSource { review: review.clone(), file }).await?;
         let plan = ExecutionPlan { is_dry_run: dry_run, is_queued: should_queue || needs_approval, start_batch: batch };
-        let mut interpretation = review.interpretation_report().cloned().map(Box::new);
+        let mut interpretation = review.field_mapping_report().cloned().map(Box::new);
         let reports = reports
             .map(move |report| {
                 Ok(LineReport {
-                    interpretation_report: interpretation.take(),
+                    column_interpretation: interpretation.take(),
                     ..report?.with_warnings(&unused_reference_warnings)
                 })
             })
             .boxed();
-        let reports =
-            if dry_run && with_sums { self.attach_sums(reports, review.line_count(), visibility) } else { reports };
-        Ok(FileRun { line_count: review.line_count(), reports, response, needs_approval, plan })
+        let reports = if dry_run && with_sums {
+            self.attach_file_totals(reports, review.line_count(), visibility)
+        } else {
+            reports
+        };
+        Ok(TradeFileExecution { line_count: review.line_count(), reports, response, needs_approval, plan })
     }
 
     /// Attaches the totals of all lines to the last report.
-    fn attach_sums(&self, reports: LineReports, line_count: u64, visibility: Visibility) -> LineReports {
+    fn attach_file_totals(&self, reports: LineReports, line_count: u64, visibility: Visibility) -> LineReports {
         let (names, assets) = (Arc::clone(&self.names), Arc::clone(self.line_runner.planner.assets()));
-        let (holdings, mut sums, mut remaining_lines) = (Arc::clone(&self.holdings), FileSums::default(), line_count);
+        let (holdings, mut sums, mut remaining_lines) =
+            (Arc::clone(&self.holdings), FileMovementTotals::default(), line_count);
         let reports_with_sums = reports.then(move |report| {
             let movements = report.iter().filter(|report| report.error.is_none()).flat_map(|report| &report.movements);
             movements.filter(|it| sums::may_see_totals(&names, &visibility, &it.party())).for_each(|it| sums.add(*it));
@@ -365,7 +376,10 @@ impl TradeFileService {
                 .then(|| (std::mem::take(&mut sums), names.clone(), assets.clone(), holdings.clone()));
             async move {
                 let Some((sums, names, assets, holdings)) = totals else { return report };
-                Ok(LineReport { sums: Some(Box::pin(sums.into_views(&names, &assets, &holdings)).await?), ..report? })
+                Ok(LineReport {
+                    file_totals: Some(Box::pin(sums.into_views(&names, &assets, &holdings)).await?),
+                    ..report?
+                })
             }
         });
         reports_with_sums.boxed()
@@ -375,7 +389,7 @@ impl TradeFileService {
     /// party for which the caller can act.
     fn possible_sender_names(&self, caller: &dyn Caller, stated: Option<&str>) -> Result<Vec<String>, Problem> {
         let mut parties = match stated {
-            Some(text) => vec![self.names.party("party", text)?],
+            Some(text) => vec![self.names.resolve_party("party", text)?],
             None => self.names.own_parties(),
         };
         parties.retain(|party| stated.is_some() || caller.check_may_act_for(party).is_ok());
@@ -386,7 +400,7 @@ impl TradeFileService {
     }
 }
 
-fn find_saved_mapping(options: &ReadingOptions, name: &str) -> Result<NamedMapping, Problem> {
+fn find_saved_mapping(options: &TradeFileReadOptions, name: &str) -> Result<NamedMapping, Problem> {
     options.saved_mappings.iter().find(|saved| saved.name.eq_ignore_ascii_case(name)).cloned().ok_or_else(|| {
         let names: Vec<&str> =
             options.saved_mappings.iter().map(|saved| &*saved.name).chain([mappings::NO_MAPPING]).collect();
@@ -412,14 +426,14 @@ impl NameResolver for AddressBookNames {
 
 impl From<Problem> for FileFault {
     fn from(problem: Problem) -> Self {
-        Self::Failed(problem.into())
+        Self::ProcessingFailed(problem.into())
     }
 }
 
 impl From<UnreadableFile> for FileFault {
     fn from(fault: UnreadableFile) -> Self {
         match fault {
-            UnreadableFile::InvalidContent(cause) => Self::Failed(EngineError::FileUnreadable(cause)),
+            UnreadableFile::InvalidContent(cause) => Self::ProcessingFailed(EngineError::FileUnreadable(cause)),
             UnreadableFile::Io(fault) => spool_error(fault).into(),
         }
     }

@@ -54,5 +54,5 @@ pub use service::InstructionService;
 pub(crate) use wiring::InstructionDatabase;
 
 pub(crate) use file_instructions::{FileLineTerms, LineRequest};
-pub use search::{DaySums, QueuedPage, QueuedSearch, StateSum};
+pub use search::{DaySums, QueuedInstructionSearch, QueuedPage, StateSum};
 pub use view::{FieldDifference, NearMatch, QueuedPreview, QueuedSettlement, QueuedStep, QueuedView};

@@ -42,17 +42,17 @@ pub use base::disk::key_directory::KeyDirectory;
 pub use base::disk::local::LocalDisk;
 pub use base::disk::memory::MemoryDisk;
 pub use base::disk::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
-pub use base::error::{APPROVAL_RESOURCE, DeskFault, EngineError, disk_failed, outcome_unknown};
+pub use base::error::{APPROVAL_RESOURCE, DeskFault, EngineError, outcome_unknown_error, report_storage_failure};
 pub use base::expiry::parse_expiry_duration;
 pub use base::keys::{KeyService, PartyFiles};
 pub use base::recent_activity::{ACTIVITY_WINDOW_SECONDS, ActivitySample, RecentActivity};
 pub use engine::{Engine, EngineOptions};
 pub use files::{
-    FileFault, FileOptions, FileRun, FileSumView, LineReport, MappingStore, ResponseFile, ReviewedFile, SavedMapping,
-    Spool, SpooledFile, TradeFileService,
+    FileFault, FileOptions, FileSumView, LineReport, MappingStore, ResponseFile, ReviewedFile, SavedMapping, Spool,
+    SpooledFile, TradeFileExecution, TradeFileService,
 };
 pub use history::assets::{AssetCache, AssetDecimals};
-pub use history::follower::Follower;
+pub use history::follower::LedgerFollower;
 pub use history::holdings::{CachedBalances, HoldingBalance, HoldingBalances, Holdings};
 pub use history::journal::{
     AmountFilter, GapCause, HistoryPoint, Journal, JournalGap, JournalPage, JournalSearch, ReferenceSubstring,
@@ -61,16 +61,17 @@ pub use history::journal::{
 pub use history::lookup::{FoundSettlement, SettlementLookup};
 pub use history::names::{NameRegistry, NameWarning, WarningSubject};
 pub use history::proofs::{ProofArchiver, SettlementProofs};
-pub use history::reader::{EventCursor, EventStreamItem, GapView, JournalReader, ReadPage, ReadRequest};
+pub use history::reader::{EventStreamItem, GapView, JournalEventStream, JournalReader, ReadPage, ReadRequest};
 pub use history::statements::{
     AssetBalance, AssetBalances, MinorUnits, Movement, MovementGap, MovementKind, Posting, Statement, StatementRequest,
     StatementService,
 };
-pub use history::view::{Presenter, SettlementView};
+pub use history::view::{SettlementPresenter, SettlementView};
 pub use history::warnings::PruningWarnings;
 pub use instructions::{
-    DaySums, FieldDifference, FileApproval, FileInstructions, InstructionService, NearMatch, PartyAmount, QueuedPage,
-    QueuedPreview, QueuedSearch, QueuedSettlement, QueuedState, QueuedStep, QueuedView, StateSum,
+    DaySums, FieldDifference, FileApproval, FileInstructions, InstructionService, NearMatch, PartyAmount,
+    QueuedInstructionSearch, QueuedPage, QueuedPreview, QueuedSettlement, QueuedState, QueuedStep, QueuedView,
+    StateSum,
 };
 pub use model::calendar::DeskTimeZone;
 pub use model::calendar::SettlementDate;
@@ -91,17 +92,17 @@ pub use results::{
     FileSummary, FileSummaryPage, LineResult, LineResultPage, PastProblem, QueuedKey, RecordedFile, RequestSender,
     ResultStore,
 };
-pub use settle::direct::DirectSender;
+pub use settle::direct::DirectTransactionSender;
 pub use settle::dry_run::{DryRun, DryRunService, DryRunView, PendingDryRunCheck};
 pub use settle::settings::CashTolerance;
 pub use settle::settings::DaySettings;
 pub use settle::settings::NettingRate;
 pub use settle::settler::{PendingInstruction, Settler};
 pub use settle::signing::{ExternalSigning, PolicySignature, PreparedInstruction};
-pub use settle::strategies::StrategyChoice;
+pub use settle::strategies::ContentionStrategySettings;
 pub use trades::{
-    DateOrder, DecimalMark, FileQuestion, FileQuestions, Interpretation, InterpretationReport, LineStatus,
-    workbook_limits,
+    AmbiguityQuestion, AmbiguityQuestions, DateOrder, DecimalMark, FieldMappingReport, InterpretationChoice,
+    LineStatus, workbook_limits,
 };
 
 /// The file name of the database of queued instructions, within the data directory.

@@ -4,7 +4,7 @@
 //! Invariants:
 //! 1. No settlement depends on this database. A single instruction that succeeds never touches it, and one that fails
 //!    does not wait for it.
-//! 2. Its size is bounded by [`RETENTION`], and by the limits on failures and on files.
+//! 2. Its size is bounded by [`RESULT_RETENTION_PERIOD`], and by the limits on failures and on files.
 //! 3. An entry contains the result as it was reported to the sender. It is therefore visible only to callers with
 //!    access to all of the sender's parties.
 //!
@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::base::disk::DeskDisk;
-use crate::base::error::{DeskFault, EngineError, disk_failed};
+use crate::base::error::{DeskFault, EngineError, report_storage_failure};
 use crate::base::sqlite::{Database, Schema, in_transaction};
 use crate::engine::Engine;
 use crate::model::visibility::Visibility;
@@ -51,7 +51,7 @@ const SCHEMA: Schema = Schema {
 const CORRUPTION_ADVICE: &str =
     "If the file is corrupt, move it away with its -wal and -shm files. No settlement depends on it";
 /// How long failed instructions and trade file results are retained.
-const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
+const RESULT_RETENTION_PERIOD: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// The number of ids available per millisecond. An id combines a timestamp with a counter, so that it does not reveal
 /// how many entries other callers have created.
 const IDS_PER_MILLISECOND: u64 = 1_000;
@@ -113,7 +113,7 @@ pub struct ResultStore {
     last_id: Mutex<u64>,
     unwritten_failures: Arc<Mutex<Vec<failures::NewFailure>>>,
     /// The ids of the files that this process is executing.
-    running_files: Mutex<BTreeSet<u64>>,
+    running_file_ids: Mutex<BTreeSet<u64>>,
 }
 
 impl ResultStore {
@@ -149,7 +149,7 @@ impl ResultStore {
             engine: Arc::clone(engine),
             last_id: Mutex::new(last_id.unsigned_abs()),
             unwritten_failures: Arc::default(),
-            running_files: Mutex::default(),
+            running_file_ids: Mutex::default(),
         }))
     }
 
@@ -171,8 +171,9 @@ impl ResultStore {
         &self,
         job: J,
     ) -> impl Future<Output = Result<T, Problem>> + Send + use<T, J> {
-        let result = self.database.run(|it| in_transaction(it, job).map_err(|fault| disk_failed(FILE_NAME, fault)));
-        async move { result.await.map_err(|error| disk_failed(FILE_NAME, error))? }
+        let result =
+            self.database.run(|it| in_transaction(it, job).map_err(|fault| report_storage_failure(FILE_NAME, fault)));
+        async move { result.await.map_err(|error| report_storage_failure(FILE_NAME, error))? }
     }
 }
 
@@ -181,7 +182,7 @@ fn first_id_at(time: LogTime) -> u64 {
 }
 
 fn oldest_retained_id(now: LogTime) -> u64 {
-    let retention = RETENTION.as_secs() * 1_000;
+    let retention = RESULT_RETENTION_PERIOD.as_secs() * 1_000;
     first_id_at(LogTime::from_unix_millis(now.unix_millis().saturating_sub(retention)))
 }
 

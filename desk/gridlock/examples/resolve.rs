@@ -7,17 +7,17 @@
 
 use std::error::Error;
 
-use gridlock::{Budget, Gridlock, Movement, WeightedTrade};
+use gridlock::{Gridlock, Movement, SearchBudget, WeightedTrade};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let input = std::io::read_to_string(std::io::stdin())?;
     let mut lines = input.lines();
     let trades_max = lines.next().ok_or("the limit is missing")?.parse()?;
     let balances = parse_numbers(lines.next().ok_or("the balances are missing")?)?;
-    let gridlock = Gridlock { balances, trades: lines.map(parse_trade).collect::<Result<_, _>>()? };
-    let resolution = gridlock.resolve(Budget::for_trades(gridlock.trades.len(), trades_max), &|| false);
-    let indices: Vec<String> = resolution.trades.iter().map(usize::to_string).collect();
-    println!("{}\n{}", resolution.gross_weight, indices.join(" "));
+    let gridlock = Gridlock { account_balances: balances, trades: lines.map(parse_trade).collect::<Result<_, _>>()? };
+    let resolution = gridlock.resolve(SearchBudget::for_trades(gridlock.trades.len(), trades_max), &|| false);
+    let indices: Vec<String> = resolution.selected_trade_indices.iter().map(usize::to_string).collect();
+    println!("{}\n{}", resolution.gross_settlement_weight, indices.join(" "));
     Ok(())
 }
 
@@ -30,7 +30,11 @@ fn parse_trade(line: &str) -> Result<WeightedTrade, Box<dyn Error>> {
     let (weight, legs) = numbers.split_first().ok_or("a trade has no weight")?;
     let (legs, []) = legs.as_chunks() else { return Err("a leg is not three numbers".into()) };
     let leg = |[from, to, amount]: &[u128; 3]| -> Result<Movement, Box<dyn Error>> {
-        Ok(Movement { from: usize::try_from(*from)?, to: usize::try_from(*to)?, amount: *amount })
+        Ok(Movement {
+            payer_account: usize::try_from(*from)?,
+            receiver_account: usize::try_from(*to)?,
+            amount: *amount,
+        })
     };
     Ok(WeightedTrade { weight: u64::try_from(*weight)?, legs: legs.iter().map(leg).collect::<Result<_, _>>()? })
 }

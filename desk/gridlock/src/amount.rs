@@ -3,7 +3,7 @@
 use std::ops::{Add, AddAssign, Neg, SubAssign};
 
 /// The number of values that the low word can hold, 2⁶⁴.
-const LOW_WORD_RANGE: f64 = 18_446_744_073_709_551_616.0;
+const TWO_POW_64: f64 = 18_446_744_073_709_551_616.0;
 
 /// A signed 192-bit integer with the value `high` × 2⁶⁴ + `low`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +21,7 @@ impl Amount {
 
     #[expect(clippy::as_conversions, reason = "rounding is wanted")]
     pub(crate) fn to_f64(self) -> f64 {
-        if self.is_negative() { -(-self).to_f64() } else { self.high as f64 * LOW_WORD_RANGE + self.low as f64 }
+        if self.is_negative() { -(-self).to_f64() } else { self.high as f64 * TWO_POW_64 + self.low as f64 }
     }
 }
 

@@ -3,14 +3,14 @@
 
 use crate::effort::WorkMeter;
 use crate::model::{GridlockModel, Selection};
-use crate::simplex::{RelaxationResult, Simplex, TOLERANCE};
+use crate::simplex::{NUMERICAL_TOLERANCE, RelaxationResult, Simplex};
 use crate::window::TradeWindow;
 
 /// The distance from 0 or 1 within which a trade's settled fraction is treated as an integer.
 const INTEGRALITY_TOLERANCE: f64 = 1e-7;
 /// The smallest divisor used when estimating a trade's branching cost (pseudocost). The estimate divides by the change
 /// in the trade's settled fraction, so a tiny change would make it unreliable.
-const FRACTION_CHANGE_MIN: f64 = 0.05;
+const PSEUDOCOST_DIVISOR_MIN: f64 = 0.05;
 /// The number of steps charged to the search budget for examining one coefficient of a constraint.
 const STEPS_PER_COEFFICIENT: usize = 6;
 
@@ -31,16 +31,18 @@ pub(crate) fn search(
     nodes_max: usize,
     effort: &mut WorkMeter<'_>,
 ) -> SearchOutcome {
-    let balances_max =
-        window.rows.iter().map(|row| row.balance + row.changes.iter().map(|it| it.1.max(0.0)).sum::<f64>());
+    let balances_max = window
+        .balance_constraints
+        .iter()
+        .map(|row| row.balance + row.trade_coefficients.iter().map(|it| it.1.max(0.0)).sum::<f64>());
     let mut tree = SearchTree {
         model,
         window,
         simplex: Simplex::new(window),
-        decision_by_column: vec![None; window.trades.len()],
+        decision_by_column: vec![None; window.trade_indices.len()],
         fixed_columns: Vec::new(),
         reachable_balances_max: balances_max.collect(),
-        rows_to_propagate: (0..window.rows.len()).collect(),
+        rows_to_propagate: (0..window.balance_constraints.len()).collect(),
         pseudocosts: window.weights.iter().map(|weight| [(*weight, 1.0); 2]).collect(),
         target_weight: weight_to_beat(window, best),
         best_selection: best,
@@ -73,7 +75,7 @@ pub(crate) fn search(
 /// Returns the scaled total weight that the trades selected from `window` must reach to improve on `best`. Weights are
 /// integers, so a margin of half a unit is enough.
 fn weight_to_beat(window: &TradeWindow, best: &Selection) -> f64 {
-    let selected_trades = window.trades.iter().zip(&window.weights).filter(|(trade, _)| best.contains(**trade));
+    let selected_trades = window.trade_indices.iter().zip(&window.weights).filter(|(trade, _)| best.contains(**trade));
     selected_trades.map(|(_, weight)| weight).sum::<f64>() + 0.5 / window.weight_scale
 }
 
@@ -85,7 +87,7 @@ struct Branch {
     /// The parent node's linear relaxation result, as
     /// `(upper bound on the total weight, this trade's settled fraction)`. Present only when branching on a partly
     /// settled trade.
-    parent_relaxation: Option<(f64, f64)>,
+    parent_bound_and_settled_fraction: Option<(f64, f64)>,
 }
 
 struct SearchTree<'a> {
@@ -116,12 +118,16 @@ impl SearchTree<'_> {
         let relaxation = self.propagate(effort).map_or(RelaxationResult::BelowTarget, |()| {
             self.simplex.solve(&self.decision_by_column, self.target_weight, effort)
         });
-        if let Some(Branch { trade_column: column, is_selected, parent_relaxation: Some((parent_bound, share)) }) =
-            last_branch
+        if let Some(Branch {
+            trade_column: column,
+            is_selected,
+            parent_bound_and_settled_fraction: Some((parent_bound, share)),
+        }) = last_branch
         {
             let after = if let RelaxationResult::UpperBound(bound) = relaxation { bound } else { self.target_weight };
             let (sum, count) = &mut self.pseudocosts[column][usize::from(is_selected)];
-            *sum += (parent_bound - after).max(0.0) / (f64::from(is_selected) - share).abs().max(FRACTION_CHANGE_MIN);
+            *sum +=
+                (parent_bound - after).max(0.0) / (f64::from(is_selected) - share).abs().max(PSEUDOCOST_DIVISOR_MIN);
             *count += 1.0;
         }
         match relaxation {
@@ -131,7 +137,8 @@ impl SearchTree<'_> {
             }
             RelaxationResult::UpperBound(bound) => {
                 let is_decided = |(column, gain): &(usize, f64)| {
-                    self.decision_by_column[*column].is_none() && bound - gain.abs() + TOLERANCE < self.target_weight
+                    self.decision_by_column[*column].is_none()
+                        && bound - gain.abs() + NUMERICAL_TOLERANCE < self.target_weight
                 };
                 let columns_to_fix: Vec<(usize, f64)> = self.simplex.trade_reduced_costs().filter(is_decided).collect();
                 columns_to_fix.into_iter().for_each(|(column, gain)| self.fix_column(column, gain > 0.0));
@@ -144,11 +151,13 @@ impl SearchTree<'_> {
     /// overdraft is unavoidable.
     fn propagate(&mut self, effort: &mut WorkMeter<'_>) -> Option<()> {
         while let Some(row) = self.rows_to_propagate.pop() {
-            let balance_max = self.reachable_balances_max[row] + TOLERANCE;
+            let balance_max = self.reachable_balances_max[row] + NUMERICAL_TOLERANCE;
             if balance_max < 0.0 {
                 return None;
             }
-            for (column, change) in self.window.rows[row].changes.iter().take_while(|it| it.1.abs() > balance_max) {
+            for (column, change) in
+                self.window.balance_constraints[row].trade_coefficients.iter().take_while(|it| it.1.abs() > balance_max)
+            {
                 effort.spend(STEPS_PER_COEFFICIENT);
                 if self.decision_by_column[*column].is_none() {
                     self.fix_column(*column, *change > 0.0);
@@ -161,7 +170,8 @@ impl SearchTree<'_> {
     fn fix_column(&mut self, column: usize, is_selected: bool) {
         self.decision_by_column[column] = Some(is_selected);
         self.fixed_columns.push(column);
-        for (row, change) in self.window.columns[column].iter().filter(|it| (it.1 > 0.0) != is_selected) {
+        for (row, change) in self.window.coefficients_by_column[column].iter().filter(|it| (it.1 > 0.0) != is_selected)
+        {
             self.reachable_balances_max[*row] -= change.abs();
             self.rows_to_propagate.push(*row);
         }
@@ -171,7 +181,9 @@ impl SearchTree<'_> {
         self.rows_to_propagate.clear();
         for column in self.fixed_columns.drain(length..) {
             let is_selected = self.decision_by_column[column].take() == Some(true);
-            for (row, change) in self.window.columns[column].iter().filter(|it| (it.1 > 0.0) != is_selected) {
+            for (row, change) in
+                self.window.coefficients_by_column[column].iter().filter(|it| (it.1 > 0.0) != is_selected)
+            {
                 self.reachable_balances_max[*row] += change.abs();
             }
         }
@@ -191,7 +203,7 @@ impl SearchTree<'_> {
                         Some(Branch {
                             trade_column: column,
                             is_selected: taken < out,
-                            parent_relaxation: Some((bound, *share)),
+                            parent_bound_and_settled_fraction: Some((bound, *share)),
                         }),
                         score,
                     );
@@ -205,7 +217,7 @@ impl SearchTree<'_> {
         self.decision_by_column.iter().position(Option::is_none).map(|column| Branch {
             trade_column: column,
             is_selected: true,
-            parent_relaxation: None,
+            parent_bound_and_settled_fraction: None,
         })
     }
 
@@ -215,17 +227,24 @@ impl SearchTree<'_> {
     fn verify_rounded_solution(&mut self, effort: &mut WorkMeter<'_>) -> Option<Branch> {
         let mut candidate = self.best_selection.clone();
         for ((trade, share), fixed) in
-            self.window.trades.iter().zip(self.simplex.settled_fractions()).zip(&self.decision_by_column)
+            self.window.trade_indices.iter().zip(self.simplex.settled_fractions()).zip(&self.decision_by_column)
         {
             candidate.set_selected(self.model, *trade, fixed.unwrap_or(*share > 0.5));
         }
         effort.spend(
-            (self.model.trades.len() + self.model.balances.len() + self.decision_by_column.len())
+            (self.model.trades.len() + self.model.account_balances.len() + self.decision_by_column.len())
                 * STEPS_PER_COEFFICIENT,
         );
-        if let Some(row) = self.window.rows.iter().find(|row| candidate.balance(row.account).is_negative()) {
-            let (column, change) = row.changes.iter().find(|(column, _)| self.decision_by_column[*column].is_none())?;
-            return Some(Branch { trade_column: *column, is_selected: *change > 0.0, parent_relaxation: None });
+        if let Some(row) =
+            self.window.balance_constraints.iter().find(|row| candidate.balance(row.account).is_negative())
+        {
+            let (column, change) =
+                row.trade_coefficients.iter().find(|(column, _)| self.decision_by_column[*column].is_none())?;
+            return Some(Branch {
+                trade_column: *column,
+                is_selected: *change > 0.0,
+                parent_bound_and_settled_fraction: None,
+            });
         }
         if candidate.weight() > self.best_selection.weight() {
             *self.best_selection = candidate;

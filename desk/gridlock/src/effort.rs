@@ -8,12 +8,12 @@ pub(crate) struct WorkMeter<'a> {
     steps_max: u64,
     steps_at_last_interrupt_check: u64,
     is_interrupted: &'a dyn Fn() -> bool,
-    random_state: u64,
+    rng_state: u64,
 }
 
 impl<'a> WorkMeter<'a> {
     pub(crate) const fn new(steps_max: u64, is_interrupted: &'a dyn Fn() -> bool) -> Self {
-        Self { steps_spent: 0, steps_max, steps_at_last_interrupt_check: 0, is_interrupted, random_state: 0 }
+        Self { steps_spent: 0, steps_max, steps_at_last_interrupt_check: 0, is_interrupted, rng_state: 0 }
     }
 
     pub(crate) fn spend(&mut self, steps: usize) {
@@ -36,8 +36,8 @@ impl<'a> WorkMeter<'a> {
 
     /// Returns the next pseudorandom number, using SplitMix64.
     fn next_random(&mut self) -> u32 {
-        self.random_state = self.random_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.random_state ^ (self.random_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.rng_state ^ (self.rng_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         u32::try_from(mixed >> u32::BITS).unwrap_or_default()
     }

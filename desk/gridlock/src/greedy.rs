@@ -7,20 +7,20 @@ use crate::model::{GridlockModel, Selection};
 /// Returns the trades that gross settlement would settle. Tries each trade individually in input order, and repeats
 /// until no more trades can be funded.
 pub(crate) fn gross_settlement(model: &GridlockModel) -> Selection {
-    fill_in_order(model, Selection::empty(model), (0..model.trades.len()).collect())
+    add_fundable_trades_in_order(model, Selection::empty(model), (0..model.trades.len()).collect())
 }
 
 /// Returns the best of three selections: gross settlement, gross settlement by descending weight, and all trades minus
 /// those removed to clear overdrafts.
-pub(crate) fn best_selection(model: &GridlockModel, gross: Selection) -> Selection {
-    let alternatives =
-        [Selection::empty(model), remove_until_feasible(model)].map(|start| fill_by_weight(model, start));
+pub(crate) fn best_greedy_selection(model: &GridlockModel, gross: Selection) -> Selection {
+    let alternatives = [Selection::empty(model), remove_until_feasible(model)]
+        .map(|start| add_fundable_trades_by_weight(model, start));
     alternatives.into_iter().fold(gross, |best, other| if other.weight() > best.weight() { other } else { best })
 }
 
 /// Adds the trades that the selection's remaining balances can fund, in descending order of weight.
-pub(crate) fn fill_by_weight(model: &GridlockModel, selection: Selection) -> Selection {
-    fill_in_order(model, selection, trades_by_descending_weight(model))
+pub(crate) fn add_fundable_trades_by_weight(model: &GridlockModel, selection: Selection) -> Selection {
+    add_fundable_trades_in_order(model, selection, trades_by_descending_weight(model))
 }
 
 fn trades_by_descending_weight(model: &GridlockModel) -> Vec<usize> {
@@ -29,7 +29,7 @@ fn trades_by_descending_weight(model: &GridlockModel) -> Vec<usize> {
     order
 }
 
-fn fill_in_order(model: &GridlockModel, mut selection: Selection, mut waiting: Vec<usize>) -> Selection {
+fn add_fundable_trades_in_order(model: &GridlockModel, mut selection: Selection, mut waiting: Vec<usize>) -> Selection {
     loop {
         let before = waiting.len();
         waiting.retain(|trade| {
@@ -52,7 +52,7 @@ fn fill_in_order(model: &GridlockModel, mut selection: Selection, mut waiting: V
 fn remove_until_feasible(model: &GridlockModel) -> Selection {
     let mut selection = Selection::empty(model);
     (0..model.trades.len()).for_each(|trade| selection.set_selected(model, trade, true));
-    let (limit, mut by_weight) = (model.trade_limit_account(), trades_by_descending_weight(model));
+    let (limit, mut by_weight) = (model.trade_count_limit_account_index(), trades_by_descending_weight(model));
     let mut unchecked_accounts: Vec<usize> = (0..limit).collect();
     loop {
         let trade_to_remove = match unchecked_accounts.pop() {
@@ -68,7 +68,11 @@ fn remove_until_feasible(model: &GridlockModel) -> Selection {
         let trade_to_remove = trade_to_remove.expect("only a trade overdraws an account");
         selection.set_selected(model, trade_to_remove, false);
         unchecked_accounts.extend(
-            model.trades[trade_to_remove].balance_changes.iter().map(|it| it.0).filter(|account| *account != limit),
+            model.trades[trade_to_remove]
+                .account_balance_changes
+                .iter()
+                .map(|it| it.0)
+                .filter(|account| *account != limit),
         );
     }
 }

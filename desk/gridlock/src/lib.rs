@@ -4,7 +4,7 @@
 //! ```text
 //! Gridlock ─► drop infeasible trades ─► best of three greedy sets ─► branch and bound (whole, windows) ─► Resolution
 //! ```
-//! The problem is NP-hard, so the search runs under a [`Budget`].
+//! The problem is NP-hard, so the search runs under a [`SearchBudget`].
 //!
 //! Invariants:
 //! 1. The result overdraws no account. Floating point only guides the search, and every selection is verified in
@@ -35,10 +35,10 @@ const BUDGETED_TRADES_MAX: u64 = 250;
 /// A transfer of an amount between two accounts. An account is one party's balance of one asset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Movement {
-    /// The paying account, as an index into [`Gridlock::balances`].
-    pub from: usize,
-    /// The receiving account, as an index into [`Gridlock::balances`].
-    pub to: usize,
+    /// The paying account, as an index into [`Gridlock::account_balances`].
+    pub payer_account: usize,
+    /// The receiving account, as an index into [`Gridlock::account_balances`].
+    pub receiver_account: usize,
     /// The amount moved, in minor units.
     pub amount: u128,
 }
@@ -56,14 +56,14 @@ pub struct WeightedTrade {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Gridlock {
     /// The available balance of each account.
-    pub balances: Vec<u128>,
+    pub account_balances: Vec<u128>,
     /// The queued trades, in the order in which gross settlement would try them.
     pub trades: Vec<WeightedTrade>,
 }
 
 /// Limits on a search's work and on the size of its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Budget {
+pub struct SearchBudget {
     /// The maximum amount of work, in steps that each cost about one multiplication.
     pub steps_max: u64,
     /// The maximum number of trades that may settle together.
@@ -72,16 +72,16 @@ pub struct Budget {
 
 /// The result of gridlock resolution: a set of trades that can settle together.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Resolution {
+pub struct GridlockResolution {
     /// The indices of the selected trades, in ascending order.
-    pub trades: Vec<usize>,
+    pub selected_trade_indices: Vec<usize>,
     /// The total weight of the selected trades.
     pub weight: u128,
     /// The total weight that gross settlement would achieve, for comparison.
-    pub gross_weight: u128,
+    pub gross_settlement_weight: u128,
 }
 
-impl Budget {
+impl SearchBudget {
     /// Returns the default budget for a gridlock with the given number of trades.
     #[must_use]
     pub fn for_trades(trades: usize, trades_max: usize) -> Self {
@@ -95,15 +95,15 @@ impl Gridlock {
     /// steps, and stops the search early if it returns true.
     ///
     /// # Panics
-    /// Panics if a leg's account index is out of range for `balances`.
+    /// Panics if a leg's account index is out of range for `account_balances`.
     #[must_use]
-    pub fn resolve(&self, budget: Budget, is_interrupted: &dyn Fn() -> bool) -> Resolution {
+    pub fn resolve(&self, budget: SearchBudget, is_interrupted: &dyn Fn() -> bool) -> GridlockResolution {
         let model = GridlockModel::from_gridlock(self, budget.trades_max);
         let gross = greedy::gross_settlement(&model);
         let gross_weight = gross.weight();
         let best = search::improve_selection(
             &model,
-            greedy::best_selection(&model, gross),
+            greedy::best_greedy_selection(&model, gross),
             &mut WorkMeter::new(budget.steps_max, is_interrupted),
         );
         let trades = model.input_indices(&best);
@@ -111,7 +111,11 @@ impl Gridlock {
             self.is_funded(&trades) && trades.len() <= budget.trades_max,
             "every selection is verified in integers"
         );
-        Resolution { trades, weight: best.weight(), gross_weight }
+        GridlockResolution {
+            selected_trade_indices: trades,
+            weight: best.weight(),
+            gross_settlement_weight: gross_weight,
+        }
     }
 
     /// Returns whether the given trades can settle together without overdrawing any account.
@@ -120,10 +124,10 @@ impl Gridlock {
     /// Panics if a trade or account index is out of range.
     #[must_use]
     pub fn is_funded(&self, trades: &[usize]) -> bool {
-        let mut balances: Vec<amount::Amount> = self.balances.iter().map(|balance| (*balance).into()).collect();
+        let mut balances: Vec<amount::Amount> = self.account_balances.iter().map(|balance| (*balance).into()).collect();
         for leg in trades.iter().flat_map(|index| &self.trades[*index].legs) {
-            balances[leg.from] -= leg.amount.into();
-            balances[leg.to] += leg.amount.into();
+            balances[leg.payer_account] -= leg.amount.into();
+            balances[leg.receiver_account] += leg.amount.into();
         }
         !balances.iter().any(|balance| balance.is_negative())
     }

@@ -13,10 +13,10 @@ use crate::window::TradeWindow;
 const TABLEAU_ENTRIES_MAX: usize = 500_000;
 /// The maximum number of branch-and-bound nodes in the first search over all trades. The limit doubles for each later
 /// search.
-const INITIAL_NODES_MAX: usize = 1_000;
+const INITIAL_SEARCH_NODES_MAX: usize = 1_000;
 /// The work spent on searching subsets of the trades (windows), as a multiple of the work of the preceding search over
 /// all trades.
-const WINDOW_WORK_RATIO: u64 = 3;
+const WINDOW_TO_FULL_SEARCH_WORK_RATIO: u64 = 3;
 /// The maximum number of branch-and-bound nodes in the search of one subset of the trades (a window).
 const WINDOW_NODES_MAX: usize = 300;
 /// The minimum number of trades in a window (the subset that is re-optimised). The size grows after a search that
@@ -26,7 +26,7 @@ const INITIAL_WINDOW_TRADES: usize = 40;
 const WINDOW_TRADES_MAX: usize = 400;
 /// The offset added to each trade's cost when choosing the trades to re-optimise, as a fraction of the greatest weight.
 /// Trades are ranked by cost times a random number, so without the offset all zero-cost trades would tie.
-const RANKING_COST_OFFSET: f64 = 0.02;
+const TIE_BREAKING_COST_OFFSET: f64 = 0.02;
 /// The number of steps charged to the search budget for ranking one trade, when choosing the trades to re-optimise.
 const STEPS_PER_RANKED_TRADE: usize = 40;
 
@@ -49,12 +49,13 @@ pub(crate) fn improve_selection(model: &GridlockModel, mut best: Selection, effo
         return best;
     }
     let full_window = TradeWindow::new(model, &best, (0..count).collect(), effort);
-    let full_window = Some(full_window).filter(|full_window| full_window.rows.len() * count <= TABLEAU_ENTRIES_MAX);
+    let full_window =
+        Some(full_window).filter(|full_window| full_window.balance_constraints.len() * count <= TABLEAU_ENTRIES_MAX);
     let gains =
         full_window.as_ref().map_or_else(|| vec![0.0; count], |full_window| compute_reduced_costs(full_window, effort));
     let mut kinds = [Neighbourhood::Connected, Neighbourhood::Random, Neighbourhood::RelaxationGuided]
         .map(|kind| (kind, INITIAL_WINDOW_TRADES));
-    let mut nodes = INITIAL_NODES_MAX;
+    let mut nodes = INITIAL_SEARCH_NODES_MAX;
     while !effort.is_exhausted() {
         let steps_before = effort.steps_spent();
         if full_window.as_ref().is_some_and(|full_window| {
@@ -63,7 +64,8 @@ pub(crate) fn improve_selection(model: &GridlockModel, mut best: Selection, effo
             break;
         }
         nodes = nodes.saturating_mul(2);
-        let window_steps_limit = effort.steps_spent() + (effort.steps_spent() - steps_before) * WINDOW_WORK_RATIO;
+        let window_steps_limit =
+            effort.steps_spent() + (effort.steps_spent() - steps_before) * WINDOW_TO_FULL_SEARCH_WORK_RATIO;
         while effort.steps_spent() <= window_steps_limit && !effort.is_exhausted() {
             let (kind, size) = &mut kinds[effort.random_below(3)];
             let trades = match kind {
@@ -71,7 +73,7 @@ pub(crate) fn improve_selection(model: &GridlockModel, mut best: Selection, effo
                 Neighbourhood::Random => lowest_ranked_trades(count, *size, effort, |_, random| random),
                 Neighbourhood::RelaxationGuided => lowest_ranked_trades(count, *size, effort, |trade, random| {
                     let loss = if best.contains(trade) { gains[trade] } else { -gains[trade] };
-                    (loss.max(0.0) + RANKING_COST_OFFSET) * random
+                    (loss.max(0.0) + TIE_BREAKING_COST_OFFSET) * random
                 }),
             };
             let window = TradeWindow::new(model, &best, trades, effort);
@@ -82,13 +84,13 @@ pub(crate) fn improve_selection(model: &GridlockModel, mut best: Selection, effo
         }
     }
     // Add any trades whose weight was too small to register in floating point.
-    greedy::fill_by_weight(model, best)
+    greedy::add_fundable_trades_by_weight(model, best)
 }
 
 /// Solves the linear relaxation of `window` and returns each trade's reduced cost: the change in total weight per unit
 /// increase of its settled fraction. The value is 0 for a partly settled trade.
 fn compute_reduced_costs(window: &TradeWindow, effort: &mut WorkMeter<'_>) -> Vec<f64> {
-    let (mut simplex, mut gains) = (Simplex::new(window), vec![0.0; window.trades.len()]);
+    let (mut simplex, mut gains) = (Simplex::new(window), vec![0.0; window.trade_indices.len()]);
     if matches!(simplex.solve(&vec![None; gains.len()], f64::NEG_INFINITY, effort), RelaxationResult::UpperBound(_)) {
         simplex.trade_reduced_costs().for_each(|(column, gain)| gains[column] = gain);
     }
@@ -123,14 +125,14 @@ fn connected_trades(model: &GridlockModel, best: &Selection, size: usize, effort
     let (mut trades, mut is_taken) = (vec![first_trade], vec![false; count]);
     is_taken[first_trade] = true;
     // The frontier holds the unvisited trades of the accounts reached so far.
-    let (mut frontier, mut is_reached) = (Vec::new(), vec![false; model.balances.len()]);
-    is_reached[model.trade_limit_account()] = true;
+    let (mut frontier, mut is_reached) = (Vec::new(), vec![false; model.account_balances.len()]);
+    is_reached[model.trade_count_limit_account_index()] = true;
     let mut expanded_count = 0;
     while trades.len() < size {
         if frontier.is_empty() {
             let Some(trade) = trades.get(expanded_count) else { break };
             expanded_count += 1;
-            for (account, _) in &model.trades[*trade].balance_changes {
+            for (account, _) in &model.trades[*trade].account_balance_changes {
                 if !std::mem::replace(&mut is_reached[*account], true) {
                     frontier.extend(model.changes_by_account[*account].iter().map(|(user, _)| *user));
                 }

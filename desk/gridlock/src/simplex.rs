@@ -9,7 +9,7 @@ use crate::effort::WorkMeter;
 use crate::window::TradeWindow;
 
 /// The numerical tolerance within which a bound counts as satisfied.
-pub(crate) const TOLERANCE: f64 = 1e-9;
+pub(crate) const NUMERICAL_TOLERANCE: f64 = 1e-9;
 /// The smallest usable pivot. Smaller tableau entries are treated as rounding errors.
 const PIVOT_MIN: f64 = 1e-9;
 /// The number of pivots after which the tableau is rebuilt, to stop rounding errors from accumulating. Also limits the
@@ -38,8 +38,8 @@ pub(crate) struct Simplex<'a> {
     reduced_costs: Vec<f64>,
     basic_variables: Vec<usize>,
     nonbasic_variables: Vec<usize>,
-    values: Vec<f64>,
-    bounds: Vec<(f64, f64)>,
+    variable_values: Vec<f64>,
+    variable_bounds: Vec<(f64, f64)>,
     pivot_count: usize,
     /// A scratch buffer for the variables that could enter the basis. It is a field so that its allocation is reused
     /// across pivots.
@@ -49,10 +49,10 @@ pub(crate) struct Simplex<'a> {
 
 impl<'a> Simplex<'a> {
     pub(crate) fn new(window: &'a TradeWindow) -> Self {
-        let (columns, rows) = (window.trades.len(), window.rows.len());
+        let (columns, rows) = (window.trade_indices.len(), window.balance_constraints.len());
         let mut tableau = vec![0.0; rows * columns];
-        for (entries, row) in tableau.chunks_mut(columns).zip(&window.rows) {
-            row.changes.iter().for_each(|(column, change)| entries[*column] = *change);
+        for (entries, row) in tableau.chunks_mut(columns).zip(&window.balance_constraints) {
+            row.trade_coefficients.iter().for_each(|(column, change)| entries[*column] = *change);
         }
         Self {
             window,
@@ -60,8 +60,10 @@ impl<'a> Simplex<'a> {
             reduced_costs: window.weights.clone(),
             basic_variables: (columns..columns + rows).collect(),
             nonbasic_variables: (0..columns).collect(),
-            values: std::iter::repeat_n(0.0, columns).chain(window.rows.iter().map(|row| row.balance)).collect(),
-            bounds: [vec![(0.0, 1.0); columns], vec![(0.0, f64::INFINITY); rows]].concat(),
+            variable_values: std::iter::repeat_n(0.0, columns)
+                .chain(window.balance_constraints.iter().map(|row| row.balance))
+                .collect(),
+            variable_bounds: [vec![(0.0, 1.0); columns], vec![(0.0, f64::INFINITY); rows]].concat(),
             pivot_count: 0,
             entering_candidates: Vec::new(),
             pivot_row: Vec::new(),
@@ -70,7 +72,7 @@ impl<'a> Simplex<'a> {
 
     /// Returns the fraction of each trade that settles in the current solution.
     pub(crate) fn settled_fractions(&self) -> &[f64] {
-        &self.values[..self.nonbasic_variables.len()]
+        &self.variable_values[..self.nonbasic_variables.len()]
     }
 
     /// Returns the column of each nonbasic trade with its reduced cost: the change in total weight per unit increase of
@@ -91,17 +93,18 @@ impl<'a> Simplex<'a> {
         if self.pivot_count >= PIVOTS_MAX {
             *self = Self::new(self.window);
         }
-        for (bounds, fixed) in self.bounds.iter_mut().zip(fixed) {
+        for (bounds, fixed) in self.variable_bounds.iter_mut().zip(fixed) {
             *bounds = fixed.map_or((0.0, 1.0), |is_selected| (f64::from(is_selected), f64::from(is_selected)));
         }
         for index in 0..self.nonbasic_variables.len() {
             let (variable, gain) = (self.nonbasic_variables[index], self.reduced_costs[index]);
-            let (lower, upper) = self.bounds[variable];
-            let is_upper = gain > TOLERANCE || (gain >= -TOLERANCE && self.values[variable] >= upper);
+            let (lower, upper) = self.variable_bounds[variable];
+            let is_upper =
+                gain > NUMERICAL_TOLERANCE || (gain >= -NUMERICAL_TOLERANCE && self.variable_values[variable] >= upper);
             self.set_nonbasic(index, if is_upper && upper.is_finite() { upper } else { lower }, effort);
         }
         for _ in 0..PIVOTS_MAX {
-            effort.spend(self.values.len() * STEPS_PER_SCANNED_VARIABLE);
+            effort.spend(self.variable_values.len() * STEPS_PER_SCANNED_VARIABLE);
             let bound =
                 self.settled_fractions().iter().zip(&self.window.weights).map(|(share, weight)| share * weight).sum();
             if bound < target_weight {
@@ -124,9 +127,9 @@ impl<'a> Simplex<'a> {
     /// Chooses the variable that leaves the basis, which is the variable with the largest bound violation. Returns its
     /// row and the violated bound, or `None` if the solution is feasible.
     fn choose_leaving_variable(&self) -> Option<(usize, f64)> {
-        let (mut worst, mut furthest) = (None, TOLERANCE);
+        let (mut worst, mut furthest) = (None, NUMERICAL_TOLERANCE);
         for (row, variable) in self.basic_variables.iter().enumerate() {
-            let (value, (lower, upper)) = (self.values[*variable], self.bounds[*variable]);
+            let (value, (lower, upper)) = (self.variable_values[*variable], self.variable_bounds[*variable]);
             let target = value.max(lower).min(upper);
             if (value - target).abs() > furthest {
                 (worst, furthest) = (Some((row, target)), (value - target).abs());
@@ -139,18 +142,22 @@ impl<'a> Simplex<'a> {
     /// candidates are tried from the cheapest, and a candidate that cannot move `row` all the way to `target` is
     /// flipped to its opposite bound.
     fn choose_entering_variable(&mut self, row: usize, target: f64, effort: &mut WorkMeter<'_>) -> Option<usize> {
-        let (width, missing) = (self.nonbasic_variables.len(), target - self.values[self.basic_variables[row]]);
+        let (width, missing) =
+            (self.nonbasic_variables.len(), target - self.variable_values[self.basic_variables[row]]);
         let mut candidates = std::mem::take(&mut self.entering_candidates);
         candidates.clear();
         for (index, (entry, variable)) in
             self.tableau[row * width..][..width].iter().zip(&self.nonbasic_variables).enumerate()
         {
-            let (lower, upper) = self.bounds[*variable];
-            let direction = if self.values[*variable] <= lower { missing.signum() } else { -missing.signum() };
+            let (lower, upper) = self.variable_bounds[*variable];
+            let direction = if self.variable_values[*variable] <= lower { missing.signum() } else { -missing.signum() };
             if lower < upper && entry * direction > PIVOT_MIN {
                 // Add a tiny offset, so that ties at zero reduced cost favour the largest tableau entry, which is the
                 // most numerically stable pivot.
-                candidates.push(((self.reduced_costs[index].abs() + TOLERANCE * TOLERANCE) / entry.abs(), index));
+                candidates.push((
+                    (self.reduced_costs[index].abs() + NUMERICAL_TOLERANCE * NUMERICAL_TOLERANCE) / entry.abs(),
+                    index,
+                ));
             }
         }
         let (mut missing, mut found) = (missing.abs(), None);
@@ -159,10 +166,12 @@ impl<'a> Simplex<'a> {
         {
             effort.spend(candidates.len() * 2);
             let (_, index) = candidates.swap_remove(cheapest);
-            let (value, (lower, upper)) =
-                (self.values[self.nonbasic_variables[index]], self.bounds[self.nonbasic_variables[index]]);
+            let (value, (lower, upper)) = (
+                self.variable_values[self.nonbasic_variables[index]],
+                self.variable_bounds[self.nonbasic_variables[index]],
+            );
             missing -= self.tableau[row * width + index].abs() * (upper - lower);
-            if missing <= TOLERANCE {
+            if missing <= NUMERICAL_TOLERANCE {
                 found = Some(index);
                 break;
             }
@@ -174,12 +183,12 @@ impl<'a> Simplex<'a> {
 
     /// Sets the value of a nonbasic variable, and updates the basic variables accordingly.
     fn set_nonbasic(&mut self, index: usize, value: f64, effort: &mut WorkMeter<'_>) {
-        let step = value - std::mem::replace(&mut self.values[self.nonbasic_variables[index]], value);
+        let step = value - std::mem::replace(&mut self.variable_values[self.nonbasic_variables[index]], value);
         if step != 0.0 {
             for (entries, variable) in
                 self.tableau.chunks_exact(self.nonbasic_variables.len()).zip(&self.basic_variables)
             {
-                self.values[*variable] += entries[index] * step;
+                self.variable_values[*variable] += entries[index] * step;
             }
             effort.spend(self.basic_variables.len() * 4);
         }
@@ -189,8 +198,12 @@ impl<'a> Simplex<'a> {
         let (width, leaving, entering) =
             (self.nonbasic_variables.len(), self.basic_variables[row], self.nonbasic_variables[index]);
         let pivot = self.tableau[row * width + index];
-        self.set_nonbasic(index, self.values[entering] + (target - self.values[leaving]) / pivot, effort);
-        self.values[leaving] = target;
+        self.set_nonbasic(
+            index,
+            self.variable_values[entering] + (target - self.variable_values[leaving]) / pivot,
+            effort,
+        );
+        self.variable_values[leaving] = target;
         self.pivot_row.clear();
         self.pivot_row.extend(self.tableau[row * width..][..width].iter().map(|entry| entry * (-1.0 / pivot)));
         self.pivot_row[index] = 1.0 / pivot;

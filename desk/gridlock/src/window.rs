@@ -20,20 +20,20 @@ pub(crate) struct BalanceConstraint {
     pub(crate) balance: f64,
     /// The change that each trade makes to the account's balance, as `(column, scaled change)`, in descending order of
     /// magnitude.
-    pub(crate) changes: Vec<(usize, f64)>,
+    pub(crate) trade_coefficients: Vec<(usize, f64)>,
 }
 
 #[derive(Debug)]
 pub(crate) struct TradeWindow {
     /// The index of the trade that each column of the linear program represents.
-    pub(crate) trades: Vec<usize>,
+    pub(crate) trade_indices: Vec<usize>,
     /// The weight of each column's trade, scaled so that the largest weight is 1.
     pub(crate) weights: Vec<f64>,
     /// The factor that converts a scaled weight back to the trade's original weight.
     pub(crate) weight_scale: f64,
-    pub(crate) rows: Vec<BalanceConstraint>,
+    pub(crate) balance_constraints: Vec<BalanceConstraint>,
     /// The balance changes of each column's trade, as `(constraint row, scaled change)` pairs.
-    pub(crate) columns: Vec<Vec<(usize, f64)>>,
+    pub(crate) coefficients_by_column: Vec<Vec<(usize, f64)>>,
 }
 
 impl TradeWindow {
@@ -45,14 +45,14 @@ impl TradeWindow {
     ) -> Self {
         let mut accounts = BTreeMap::<usize, (Amount, Vec<(usize, Amount)>)>::new();
         for (column, trade) in trades.iter().enumerate() {
-            for (account, change) in &model.trades[*trade].balance_changes {
+            for (account, change) in &model.trades[*trade].account_balance_changes {
                 let (balance, changes) = accounts.entry(*account).or_insert((selection.balance(*account), Vec::new()));
                 if selection.contains(*trade) {
                     *balance -= *change;
                 }
                 changes.push((column, *change));
             }
-            effort.spend(model.trades[*trade].balance_changes.len() * STEPS_PER_COEFFICIENT);
+            effort.spend(model.trades[*trade].account_balance_changes.len() * STEPS_PER_COEFFICIENT);
         }
         let (mut rows, mut columns) = (Vec::new(), vec![Vec::new(); trades.len()]);
         for (account, (balance, changes)) in accounts {
@@ -70,16 +70,16 @@ impl TradeWindow {
                 *change /= unit;
                 columns[*column].push((rows.len(), *change));
             }
-            rows.push(BalanceConstraint { account, balance: balance.to_f64() / unit, changes });
+            rows.push(BalanceConstraint { account, balance: balance.to_f64() / unit, trade_coefficients: changes });
         }
         let weights = trades.iter().map(|trade| Amount::from(u128::from(model.trades[*trade].weight)).to_f64());
         let weight_unit = weights.clone().fold(1.0, f64::max);
         Self {
             weights: weights.map(|weight| weight / weight_unit).collect(),
             weight_scale: weight_unit,
-            trades,
-            rows,
-            columns,
+            trade_indices: trades,
+            balance_constraints: rows,
+            coefficients_by_column: columns,
         }
     }
 }

@@ -58,7 +58,7 @@ pub(crate) struct NewAsset {
 impl NewAsset {
     pub(crate) fn resolve(&self, desk: &Desk) -> Result<(AssetType, Option<AssetDescription>), Problem> {
         let asset = AssetType {
-            issuer: desk.engine.names().party("issuer", &self.issuer)?,
+            issuer: desk.engine.names().resolve_party("issuer", &self.issuer)?,
             symbol: parse_field("symbol", &self.symbol)?,
         };
         match (&self.name, self.decimals) {
@@ -108,7 +108,7 @@ pub(super) async fn get_asset(
     _: MaySee,
     PathParameter(asset): PathParameter,
 ) -> JsonResult<AssetView> {
-    Ok(Json(asset_view(&desk, &desk.engine.names().asset("asset", &asset)?).await?))
+    Ok(Json(asset_view(&desk, &desk.engine.names().resolve_asset("asset", &asset)?).await?))
 }
 
 /// Add or describe an asset

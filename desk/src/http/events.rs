@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use desk_engine::{EventCursor, EventStreamItem, JournalCursor, ReadRequest, SettlementView};
+use desk_engine::{EventStreamItem, JournalCursor, JournalEventStream, ReadRequest, SettlementView};
 use futures::{Stream, StreamExt, stream};
 use ledger::Party;
 use proto::{Problem, ProblemKind};
@@ -72,7 +72,7 @@ pub(super) async fn watch_events(
     let cursor = desk
         .engine
         .event_reader()
-        .events(ReadRequest { filter, after_cursor: after, skip_gaps: query.skip_gaps })
+        .open_event_stream(ReadRequest { filter, after_cursor: after, skip_gaps: query.skip_gaps })
         .await?;
     // Send an id without data first, so that a client that disconnects before its first event can resume without
     // missing any.
@@ -95,7 +95,7 @@ pub(super) async fn watch_events(
 async fn next_events(
     desk: &Desk,
     principal: &Principal,
-    cursor: &mut EventCursor,
+    cursor: &mut JournalEventStream,
     viewer: Option<Party>,
 ) -> Result<Vec<Event>, Problem> {
     let next = loop {

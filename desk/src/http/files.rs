@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use desk_engine::{FileOptions, FileOrigin, RecordedFile, SavedMapping};
 use futures::TryStreamExt;
 use proto::Problem;
-use rest::{HttpFailure, IDEMPOTENCY_KEY, QueryParameters};
+use rest::{HttpFailure, IDEMPOTENCY_KEY_HEADER, QueryParameters};
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
@@ -91,26 +91,26 @@ pub(super) async fn settle_file(
     }
     let name = query.name.as_deref().map(|name| name.chars().take(FILE_NAME_CHARACTERS_MAX).collect());
     let wants_reports = lowercase_header(&parts.headers, header::ACCEPT).contains("ndjson");
-    let id = desk.results.next_id();
-    let options = FileOptions { include_totals: wants_reports, id: Some(id), ..query.into_options()? };
+    let id = desk.result_store.next_id();
+    let options = FileOptions { include_totals: wants_reports, file_id: Some(id), ..query.into_options()? };
     check_headers(&parts.headers)?;
     let file = desk.engine.spool().receive(body.into_data_stream()).await?;
-    let (files, is_dry_run) = (desk.engine.files(), options.dry_run);
-    let origin = FileOrigin { id, name, sender: principal.result_owner() };
+    let (files, is_dry_run) = (desk.engine.trade_file_service(), options.dry_run);
+    let origin = FileOrigin { id, name, sender: principal.to_request_sender() };
     let record_refusal = |fault| {
         if !is_dry_run {
-            desk.results.record_refusal(&origin, &fault);
+            desk.result_store.record_refusal(&origin, &fault);
         }
         file_failure(fault)
     };
     let reviewed_file = files.review(&*principal, file, options, files.mappings()).await.map_err(record_refusal)?;
     if let Some(name) = save_as {
-        super::mappings::store_mapping(&desk, &principal, reviewed_file.mapping(&name)?).await?;
+        super::mappings::store_mapping(&desk, &principal, reviewed_file.to_saved_mapping(&name)?).await?;
     }
-    let run = files.start_execution(principal.for_file(), reviewed_file).await.map_err(record_refusal)?;
+    let run = files.start_execution(principal.clone_for_trade_file(), reviewed_file).await.map_err(record_refusal)?;
     let id = (!is_dry_run).then(|| [("x-file-id", id.to_string())]);
     let RecordedFile { line_count: lines, media_type, extension, chunks: parts } =
-        desk.results.record_file(origin, run);
+        desk.result_store.record_file(origin, run);
     let count = [("x-lines", lines.to_string())];
     if wants_reports {
         let lines = parts.map_ok(|part| {
@@ -166,7 +166,7 @@ fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
             "must not be a multipart form: send the raw file, for example with curl --data-binary @FILE",
         ));
     }
-    if headers.contains_key(IDEMPOTENCY_KEY) {
+    if headers.contains_key(IDEMPOTENCY_KEY_HEADER) {
         return Err(Problem::bad_request(
             "Idempotency-Key",
             "is not supported for files: omit it, because each reference in a file settles only once",

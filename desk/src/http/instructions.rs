@@ -16,7 +16,7 @@ use desk_engine::{
 use futures::future::ready;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use proto::{Problem, ProblemKind};
-use rest::{HttpFailure, ProblemDetails, QueryParameters, TransientResponse, parse_json_body, split_json_array};
+use rest::{HttpFailure, ProblemDetails, QueryParameters, TransientResponseMarker, parse_json_body, split_json_array};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
@@ -34,7 +34,7 @@ use crate::problems::http_failure;
 const JSON_LINES_MEDIA_TYPE: &str = "application/x-ndjson";
 /// The maximum number of in-flight instructions per request. This is enough for every contention strategy to fill its
 /// transactions.
-const IN_FLIGHT_MAX: usize = 4_096;
+const IN_FLIGHT_INSTRUCTIONS_MAX: usize = 4_096;
 /// The maximum number of instructions in an array. Their results are buffered until all have finished.
 const ARRAY_ITEMS_MAX: usize = 100_000;
 /// The maximum length of one line in a JSON Lines request, in bytes.
@@ -110,7 +110,7 @@ pub(super) async fn settle(
     request: Request,
 ) -> Result<Response, HttpFailure> {
     let mut mode = match is_dry_run(query.dry_run.as_deref())? {
-        true => ExecutionMode::DryRun(desk.engine.dry_runs().begin(principal)),
+        true => ExecutionMode::DryRun(desk.engine.dry_run_service().begin(principal)),
         false => ExecutionMode::Settle(desk, principal),
     };
     let media = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
@@ -192,7 +192,7 @@ async fn settle_array(mode: ExecutionMode, body: &Bytes) -> Result<Response, Htt
     }
     text.push(b']');
     let media = [(header::CONTENT_TYPE, "application/json")];
-    Ok((is_transient.then_some(axum::Extension(TransientResponse)), media, text).into_response())
+    Ok((is_transient.then_some(axum::Extension(TransientResponseMarker)), media, text).into_response())
 }
 
 async fn settle_lines(mode: ExecutionMode, body: Body) -> Response {
@@ -263,7 +263,7 @@ fn result_stream(
     instructions: impl Stream<Item = (usize, Result<Instruction, Problem>)> + Send + 'static,
 ) -> impl Stream<Item = InstructionResult> {
     let dry_run = matches!(mode, ExecutionMode::DryRun(_)).then_some(true);
-    let (sender, in_flight) = mpsc::channel(IN_FLIGHT_MAX);
+    let (sender, in_flight) = mpsc::channel(IN_FLIGHT_INSTRUCTIONS_MAX);
     drop(seams::tasks::spawn(async move {
         let mut instructions = std::pin::pin!(instructions);
         // Stop when the request body ends or the client disconnects.

@@ -19,7 +19,7 @@ use crate::problems::http_failure;
 #[utoipa::path(get, path = "/v1/mappings", tag = "mappings",
     responses((status = 200, description = "The mappings, sorted by name", body = Vec<SavedMapping>)))]
 pub(super) async fn list_mappings(State(desk): DeskState, _: MaySee) -> JsonResult<Vec<SavedMapping>> {
-    Ok(Json(desk.run_blocking(|desk| Ok(desk.engine.files().mappings().list()?)).await?))
+    Ok(Json(desk.run_blocking(|desk| Ok(desk.engine.trade_file_service().mappings().list()?)).await?))
 }
 
 /// Get a saved mapping for reading trade files
@@ -30,7 +30,7 @@ pub(super) async fn get_mapping(
     _: MaySee,
     PathParameter(name): PathParameter,
 ) -> JsonResult<SavedMapping> {
-    let mappings = desk.run_blocking(|desk| Ok(desk.engine.files().mappings().list()?)).await?;
+    let mappings = desk.run_blocking(|desk| Ok(desk.engine.trade_file_service().mappings().list()?)).await?;
     let found = mappings.into_iter().find(|mapping| mapping.name.eq_ignore_ascii_case(&name));
     Ok(Json(found.ok_or_else(|| Problem::not_found("mapping", name))?))
 }
@@ -57,7 +57,7 @@ pub(super) async fn remove_mapping(
     PathParameter(name): PathParameter,
 ) -> Result<StatusCode, HttpFailure> {
     principal.0.log_change("removal of a mapping", &name)?;
-    desk.run_blocking(move |desk| Ok(desk.engine.files().mappings().remove(&name)?)).await?;
+    desk.run_blocking(move |desk| Ok(desk.engine.trade_file_service().mappings().remove(&name)?)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -69,5 +69,6 @@ pub(crate) async fn store_mapping(
     mapping: SavedMapping,
 ) -> Result<SavedMapping, HttpFailure> {
     principal.log_change("mapping", &mapping)?;
-    desk.run_blocking(move |desk| desk.engine.files().mappings().save(&mapping).map_err(http_failure)).await
+    desk.run_blocking(move |desk| desk.engine.trade_file_service().mappings().save(&mapping).map_err(http_failure))
+        .await
 }

@@ -156,7 +156,7 @@ pub(super) async fn get_balances(
     PathParameter(party): PathParameter,
     QueryParameters(query): QueryParameters<BalancesQuery>,
 ) -> JsonResult<Vec<BalanceView>> {
-    let party = desk.engine.names().party("party", &party)?;
+    let party = desk.engine.names().resolve_party("party", &party)?;
     principal.token.check_may_see(&party)?;
     desk.engine.names().check_readable(&party)?;
     let sums: Vec<(_, MinorUnits, MinorUnits)> =

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Request, State};
 use desk_engine::{
-    Amendment, Caller, DaySettings, DaySums, EngineError, InstructionSelector, QueuedChange, QueuedPage, QueuedPreview,
-    QueuedRequest, QueuedSearch, QueuedView,
+    Amendment, Caller, DaySettings, DaySums, EngineError, InstructionSelector, QueuedChange, QueuedInstructionSearch,
+    QueuedPage, QueuedPreview, QueuedRequest, QueuedView,
 };
 use proto::{Problem, ProblemKind};
 use rest::{
-    HttpFailure, PathParameter, ProblemDetails, QueryParameters, TransientResponse, parse_json_body, split_json_array,
+    HttpFailure, PathParameter, ProblemDetails, QueryParameters, TransientResponseMarker, parse_json_body,
+    split_json_array,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -72,7 +73,7 @@ pub(super) struct ReferenceOwnerQuery {
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub(super) struct ChangeQuery {
+pub(super) struct InstructionChangeQuery {
     /// The party that owns the reference. Required only if several parties use the same reference.
     party: Option<String>,
     /// The instruction version that the caller expects. The change is refused if the instruction has been amended since
@@ -102,7 +103,7 @@ pub(super) async fn queue_instruction(
     MaySettle(principal): MaySettle,
     QueryParameters(query): QueryParameters<SettleQuery>,
     request: Request,
-) -> Result<(Option<axum::Extension<TransientResponse>>, Json<QueuedResponse>), HttpFailure> {
+) -> Result<(Option<axum::Extension<TransientResponseMarker>>, Json<QueuedResponse>), HttpFailure> {
     let (dry_run, body) = (is_dry_run(query.dry_run.as_deref())?, read_body(request.into_body()).await?);
     if !is_array(&body) {
         let request = parse_json_body(&body).map_err(|problem| misplaced_dry_run_error(&body).unwrap_or(problem))?;
@@ -138,7 +139,10 @@ pub(super) async fn queue_instruction(
     }
     let is_transient =
         results.iter().filter_map(|result| result.problem.as_ref()).any(|problem| problem.is_transient());
-    Ok((is_transient.then_some(axum::Extension(TransientResponse)), Json(QueuedResponse::Many(results))))
+    Ok((
+        is_transient.then_some(axum::Extension(TransientResponseMarker)),
+        Json(QueuedResponse::Many(results)),
+    ))
 }
 
 async fn queue_all(
@@ -160,12 +164,12 @@ async fn queue_all(
 }
 
 /// Search queued instructions
-#[utoipa::path(get, path = "/v1/instructions", tag = "instructions", params(QueuedSearch),
+#[utoipa::path(get, path = "/v1/instructions", tag = "instructions", params(QueuedInstructionSearch),
     responses((status = 200, description = "A page of instructions, newest first", body = QueuedPage)))]
 pub(super) async fn list_instructions(
     State(desk): DeskState,
     MaySee(principal): MaySee,
-    QueryParameters(search): QueryParameters<QueuedSearch>,
+    QueryParameters(search): QueryParameters<QueuedInstructionSearch>,
 ) -> JsonResult<QueuedPage> {
     let service = desk.engine.instruction_service();
     if search.exception.is_some() && search.before.is_none() {
@@ -198,13 +202,13 @@ pub(super) async fn get_instruction(
 macro_rules! changes {
     ($($(#[doc = $text:literal])+ $name:ident $path:literal => $change:ident;)+) => {$(
         $(#[doc = $text])+
-        #[utoipa::path(post, path = $path, tag = "instructions", params(("reference" = String, Path, example = "K-1"), ChangeQuery),
+        #[utoipa::path(post, path = $path, tag = "instructions", params(("reference" = String, Path, example = "K-1"), InstructionChangeQuery),
             responses((status = 200, description = "The instruction after the change", body = QueuedResponse)))]
         pub(super) async fn $name(
             State(desk): DeskState,
             MaySettle(by): MaySettle,
             PathParameter(reference): PathParameter,
-            QueryParameters(query): QueryParameters<ChangeQuery>,
+            QueryParameters(query): QueryParameters<InstructionChangeQuery>,
         ) -> JsonResult<QueuedResponse> {
             apply_change(&desk, by, reference, query, QueuedChange::$change).await
         }
@@ -239,13 +243,13 @@ changes! {
 /// The instruction must be matched and approved again, unless only its priority changes. Returns 423 InstructionEnded
 /// if it has already settled.
 #[utoipa::path(post, path = "/v1/instructions/{reference}/amend", tag = "instructions", request_body = Amendment,
-    params(("reference" = String, Path, example = "K-1"), ChangeQuery),
+    params(("reference" = String, Path, example = "K-1"), InstructionChangeQuery),
     responses((status = 200, description = "The instruction after the change", body = QueuedResponse)))]
 pub(super) async fn amend_instruction(
     State(desk): DeskState,
     MaySettle(principal): MaySettle,
     PathParameter(reference): PathParameter,
-    QueryParameters(query): QueryParameters<ChangeQuery>,
+    QueryParameters(query): QueryParameters<InstructionChangeQuery>,
     JsonBody(amendment): JsonBody<Amendment>,
 ) -> JsonResult<QueuedResponse> {
     apply_change(&desk, principal, reference, query, QueuedChange::Amend(Box::new(amendment))).await
@@ -255,13 +259,15 @@ async fn apply_change(
     desk: &Desk,
     caller: Arc<dyn Caller>,
     reference: String,
-    ChangeQuery { party, version, dry_run }: ChangeQuery,
+    InstructionChangeQuery { party, version, dry_run }: InstructionChangeQuery,
     change: QueuedChange,
 ) -> JsonResult<QueuedResponse> {
     let (service, name) = (desk.engine.instruction_service(), InstructionSelector { reference, party, version });
     let response = match is_dry_run(dry_run.as_deref())? {
         true => service.preview_change(&*caller, &name, &change).await.map(QueuedResponse::DryRun),
-        false => service.change(&caller, name, change).await.map(|view| QueuedResponse::One(Box::new(view))),
+        false => {
+            service.change_instruction(&caller, name, change).await.map(|view| QueuedResponse::One(Box::new(view)))
+        }
     };
     Ok(Json(response.map_err(http_failure)?))
 }
@@ -284,7 +290,7 @@ pub(super) async fn release_restore_holds(
     MaySettle(principal): MaySettle,
 ) -> JsonResult<ReleasedCount> {
     Ok(Json(ReleasedCount {
-        released: desk.engine.instruction_service().release_after_restore(&*principal).await?,
+        released: desk.engine.instruction_service().release_holds_after_restore(&*principal).await?,
     }))
 }
 

@@ -72,10 +72,10 @@ pub(crate) async fn prepare_credential(
     principal: &Principal,
     party: &str,
 ) -> Result<(UnsignedPass, [u8; 48], Option<SigningKeys>), Problem> {
-    let party = desk.engine.names().party("party", party)?;
+    let party = desk.engine.names().resolve_party("party", party)?;
     principal.token.check_may_act_for(&party)?;
     let unsigned_credential = desk.engine.client().prepare_pass(party, Duration::from_millis(VALIDITY_MS_MAX)).await?;
-    let Some(state) = desk.engine.signing().policy_of(&party).await? else {
+    let Some(state) = desk.engine.external_signing().policy_of(&party).await? else {
         return Ok((unsigned_credential, unsigned_credential.message(), None));
     };
     let readers = state.policy.keys().into_iter().filter(|key| state.policy.may_read(key));
@@ -130,7 +130,7 @@ pub(crate) async fn store_credential(
     text: &str,
     key: Option<&str>,
 ) -> Result<(String, LogTime), HttpFailure> {
-    let credential = desk.engine.signing().parse_read_credential(text, key).await?;
+    let credential = desk.engine.external_signing().parse_read_credential(text, key).await?;
     principal.token.check_may_act_for(&credential.content.party)?;
     let party = desk.engine.names().address_book().party_text(&credential.content.party);
     let to = serde_json::json!({ "party": party, "valid_until": format_rfc3339(credential.content.valid_until) });

@@ -79,7 +79,7 @@ pub(super) async fn list_failures(
         end_time: parse_optional_time("until", query.until.as_deref())?,
     };
     Ok(Json(
-        desk.results
+        desk.result_store
             .list_failures(&filter, parse_optional_number("after", query.after.as_deref())?, page_size(query.limit)?)
             .await?,
     ))
@@ -102,14 +102,15 @@ pub(super) async fn dismiss_failure(
 /// to act for its party.
 pub(crate) async fn dismiss_if_permitted(desk: &Desk, principal: &Principal, id: &str) -> Result<FailureView, Problem> {
     let permit = |failure: &FailureView| {
-        let party = failure.instruction.party.as_deref().and_then(|name| desk.engine.names().party("party", name).ok());
+        let party =
+            failure.instruction.party.as_deref().and_then(|name| desk.engine.names().resolve_party("party", name).ok());
         party
             .iter()
             .filter(|_| failure.sender != principal.token.name)
             .try_for_each(|party| principal.token.check_may_act_for(party))?;
         principal.log(&AccessEntry::Change { what: "dismissal of a failure", to: id.into() })
     };
-    desk.results.dismiss(&principal.result_owner(), parse_id("failure", id)?, permit).await
+    desk.result_store.dismiss_failure(&principal.to_request_sender(), parse_id("failure", id)?, permit).await
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -150,7 +151,7 @@ pub(super) async fn list_files(
         end_time: parse_optional_time("until", query.until.as_deref())?,
     };
     Ok(Json(
-        desk.results
+        desk.result_store
             .list_files(&filter, parse_optional_number("after", query.after.as_deref())?, page_size(query.limit)?)
             .await?,
     ))
@@ -159,7 +160,7 @@ pub(super) async fn list_files(
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct LinesQuery {
+pub(super) struct FileLinesQuery {
     /// Return only the lines with this status, such as `failed`.
     status: Option<String>,
     /// The `next` value from the previous page.
@@ -183,33 +184,33 @@ pub(super) struct FileResults {
 }
 
 /// Get a file's results
-#[utoipa::path(get, path = "/v1/files/{id}", tag = "settlements", params(("id" = String, Path), LinesQuery),
+#[utoipa::path(get, path = "/v1/files/{id}", tag = "settlements", params(("id" = String, Path), FileLinesQuery),
     responses((status = 200, description = "The file's summary and a page of its lines", body = FileResults)))]
 pub(super) async fn get_file(
     State(desk): DeskState,
     MaySee(principal): MaySee,
     PathParameter(id): PathParameter,
-    QueryParameters(query): QueryParameters<LinesQuery>,
+    QueryParameters(query): QueryParameters<FileLinesQuery>,
 ) -> JsonResult<FileResults> {
     let (after, limit) =
         (parse_optional_number("after", query.after.as_deref())?.unwrap_or_default(), page_size(query.limit)?);
-    let file = desk.results.file_summary(&principal.token.visibility(), parse_id("file", &id)?).await?;
-    let page = desk.results.line_results(&file, parse_line_status(query.status.as_deref())?, after, limit).await?;
-    let instructions = queued_instructions(&desk, &principal.token.visibility(), &file, after).await?;
+    let file = desk.result_store.file_summary(&principal.token.visibility(), parse_id("file", &id)?).await?;
+    let page = desk.result_store.line_results(&file, parse_line_status(query.status.as_deref())?, after, limit).await?;
+    let instructions = load_queued_file_instructions(&desk, &principal.token.visibility(), &file, after).await?;
     if let Some(approval) = instructions.as_ref().and_then(|it| it.approval.as_ref()) {
-        desk.engine.instruction_service().record_file_seen(&*principal, parse_id("file", &id)?, approval);
+        desk.engine.instruction_service().record_file_seen_by_approver(&*principal, parse_id("file", &id)?, approval);
     }
     Ok(Json(FileResults {
         file,
         instructions,
         lines: page.lines,
-        next: page.next_after_line.map(|next| next.to_string()),
+        next: page.next_page_cursor.map(|next| next.to_string()),
     }))
 }
 
 /// Returns the current state of a queued file's instructions. This reads every instruction, so it is done only for the
 /// first page.
-pub(crate) async fn queued_instructions(
+pub(crate) async fn load_queued_file_instructions(
     desk: &Desk,
     visibility: &Visibility,
     file: &FileSummary,
@@ -257,7 +258,7 @@ pub(super) async fn approve_file(
     let instructions = service.file_instructions(&visibility, file).await?;
     if instructions.states.is_empty() {
         // The file has no queued instructions, so check that it exists at all. An unknown file id must return an error.
-        desk.results.file_summary(&visibility, file).await?;
+        desk.result_store.file_summary(&visibility, file).await?;
     }
     Ok(Json(ApprovedFile { approved: approved_count, instructions }))
 }
@@ -272,16 +273,16 @@ pub(super) async fn get_response_file(
     MaySee(principal): MaySee,
     PathParameter(id): PathParameter,
 ) -> Result<Response, HttpFailure> {
-    response_file(&desk, &principal.token.visibility(), &id).await
+    serve_response_file(&desk, &principal.token.visibility(), &id).await
 }
 
-pub(crate) async fn response_file(
+pub(crate) async fn serve_response_file(
     desk: &Arc<Desk>,
     visibility: &Visibility,
     id: &str,
 ) -> Result<Response, HttpFailure> {
-    let file = desk.results.file_summary(visibility, parse_id("file", id)?).await?;
-    let (content, media_type) = (desk.results.stream_response(&file)?, file.answer_type.unwrap_or_default());
+    let file = desk.result_store.file_summary(visibility, parse_id("file", id)?).await?;
+    let (content, media_type) = (desk.result_store.stream_response(&file)?, file.answer_type.unwrap_or_default());
     let name = file.name.as_deref().unwrap_or(id);
     let stem = safe_file_stem(name.rsplit_once('.').map_or(name, |(stem, _)| stem));
     let extension = if media_type.starts_with("text/csv") { "csv" } else { "xml" };

@@ -143,7 +143,7 @@ pub(super) async fn get_settlement(
         .settlement_lookup()
         .find_by_reference(&principal.token.visibility(), &reference, query.party)
         .await?;
-    Ok(Json(desk.engine.presenter().lookup_view(&found).await?))
+    Ok(Json(desk.engine.presenter().view_of_lookup_result(&found).await?))
 }
 
 /// The receipt for a settlement's last event. Pass it unchanged to `seriatim verify receipt` to verify it offline.
@@ -180,9 +180,10 @@ pub(super) async fn get_receipt(
         .settlement_lookup()
         .find_and_prefetch_receipt(&principal.token.visibility(), &reference, query.party)
         .await?;
-    let (proofs, events) = (desk.engine.proofs(), settlement_events_up_to(&desk, &found.record).await?);
-    let (receipts, descriptions) = tokio::join!(proofs.receipts(&events), proofs.asset_descriptions(&found.record));
-    let SettlementProofs { transactions: mut earlier, statements, .. } = receipts?;
+    let (proofs, events) = (desk.engine.proof_archiver(), settlement_events_up_to(&desk, &found.record).await?);
+    let (receipts, descriptions) =
+        tokio::join!(proofs.proofs_without_attestations(&events), proofs.asset_descriptions(&found.record));
+    let SettlementProofs { transaction_proofs: mut earlier, policy_statements: statements, .. } = receipts?;
     let last_proof = earlier.pop().expect("the proof of the last event is there");
     // Refresh the cached asset descriptions, so that amounts are formatted with the same decimals that the receipt
     // proves.
@@ -190,7 +191,7 @@ pub(super) async fn get_receipt(
         desk.engine.assets().refresh_description(&signed.first.description.asset).await?;
     }
     Ok(Json(SettlementReceipt {
-        settlement: desk.engine.presenter().lookup_view(&found).await?,
+        settlement: desk.engine.presenter().view_of_lookup_result(&found).await?,
         canonical: hex::encode(canonical_bytes(&last_proof.receipt)),
         transaction_canonical: hex::encode(last_proof.transaction),
         earlier_transactions: earlier.iter().map(|proof| hex::encode(&proof.transaction)).collect(),
@@ -232,7 +233,7 @@ pub(super) async fn get_proof(
         .settlement_lookup()
         .find_and_prefetch_receipt(&principal.token.visibility(), &reference, query.party)
         .await?;
-    let file = desk.engine.proofs().proof_file(&settlement_events_up_to(&desk, &found.record).await?).await?;
+    let file = desk.engine.proof_archiver().proof_file(&settlement_events_up_to(&desk, &found.record).await?).await?;
     Ok(Json(serde_json::from_str(&file.to_json()).expect("a file with a subject has these members")))
 }
 
@@ -244,7 +245,7 @@ async fn settlement_events_up_to(desk: &Desk, last: &SettlementRecord) -> Result
             Err(absent) if absent.kind == ProblemKind::NotFound => Vec::new(),
             events => events?,
         };
-    events.retain(|event| event.position < last.position);
+    events.retain(|event| event.journal_position < last.journal_position);
     events.push(last.clone());
     Ok(events)
 }

@@ -3,7 +3,9 @@
 use axum::Json;
 use axum::extract::State;
 use client::Prepared;
-use desk_engine::{Instruction, PolicySignature, SettlementRecord, SettlementView, format_rfc3339, outcome_unknown};
+use desk_engine::{
+    Instruction, PolicySignature, SettlementRecord, SettlementView, format_rfc3339, outcome_unknown_error,
+};
 use ledger::policy::{PolicyId, PublicKey};
 use ledger::{Body, Signature};
 use proto::Problem;
@@ -70,7 +72,7 @@ impl SigningKeys {
 }
 
 async fn prepared_view(desk: &Desk, prepared: &Prepared) -> JsonResult<PreparedView> {
-    let (body, (message, state)) = (prepared.body(), desk.engine.signing().message_to_sign(prepared).await?);
+    let (body, (message, state)) = (prepared.body(), desk.engine.external_signing().message_to_sign(prepared).await?);
     Ok(Json(PreparedView {
         words: desk.engine.presenter().describe_transaction(body).await?,
         transaction: prepared.id().to_string(),
@@ -94,9 +96,10 @@ pub(super) async fn prepare(
     MaySettle(principal): MaySettle,
     JsonBody(instruction): JsonBody<Instruction>,
 ) -> JsonResult<PreparedView> {
-    let prepared = Box::pin(desk.engine.signing().prepare(&*principal, &instruction)).await.map_err(http_failure)?;
+    let prepared =
+        Box::pin(desk.engine.external_signing().prepare(&*principal, &instruction)).await.map_err(http_failure)?;
     let Json(mut view) = prepared_view(&desk, &prepared.transaction).await?;
-    for merge in &prepared.merges {
+    for merge in &prepared.merge_transactions {
         view.merges.push(prepared_view(&desk, merge).await?.0);
     }
     if !view.merges.is_empty() {
@@ -119,7 +122,8 @@ pub(super) async fn prepare_description(
     let (asset, description) = new_asset.resolve(&desk)?;
     principal.token.check_may_act_for(&asset.issuer)?;
     let description = description.ok_or_else(|| Problem::bad_request("name", "is missing"))?;
-    prepared_view(&desk, &desk.engine.signing().prepare_description(description).await.map_err(http_failure)?).await
+    prepared_view(&desk, &desk.engine.external_signing().prepare_description(description).await.map_err(http_failure)?)
+        .await
 }
 
 /// A prepared transaction with its signatures.
@@ -162,7 +166,7 @@ pub(super) async fn submit(
     let (body, batch, records) =
         submit_signed(&desk, &principal, &signed.body, &signatures, &signed.policy_signatures).await?;
     let settlements =
-        desk.engine.presenter().views(&records, body.signers.first().copied()).await.map_err(outcome_unknown)?;
+        desk.engine.presenter().views(&records, body.signers.first().copied()).await.map_err(outcome_unknown_error)?;
     Ok(Json(SubmittedView { transaction: body.id().to_string(), batch, settlements }))
 }
 
@@ -184,11 +188,15 @@ pub(crate) async fn submit_signed(
             .ok_or_else(|| Problem::bad_request(format!("signatures[{index}]"), "must be 128 hexadecimal digits"))
     };
     let signatures: Vec<Signature> = signatures.iter().enumerate().map(signature).collect::<Result<_, _>>()?;
-    let prepared =
-        desk.engine.signing().attach_signatures(&body, &signatures, policy_signatures).await.map_err(http_failure)?;
+    let prepared = desk
+        .engine
+        .external_signing()
+        .attach_signatures(&body, &signatures, policy_signatures)
+        .await
+        .map_err(http_failure)?;
     prepared.required_signers().iter().try_for_each(|signer| principal.token.check_may_act_for(signer))?;
     principal.log(&AccessEntry::Submission { transaction: prepared.id().to_string() })?;
     let body = prepared.body().clone();
-    let (batch, records) = Box::pin(desk.engine.signing().submit(prepared)).await.map_err(http_failure)?;
+    let (batch, records) = Box::pin(desk.engine.external_signing().submit(prepared)).await.map_err(http_failure)?;
     Ok((body, batch, records))
 }

@@ -45,18 +45,18 @@ pub(crate) struct TokenView {
 
 async fn token_view(desk: &Desk, token: &AccessToken) -> Result<TokenView, Problem> {
     let mut limits = Vec::new();
-    for (asset, quantity_max) in token.limits.iter().flatten() {
+    for (asset, quantity_max) in token.delivery_limits_by_asset.iter().flatten() {
         limits.push(desk.engine.assets().amount_text(asset, quantity_max).await?);
     }
     Ok(TokenView {
         name: token.name.clone(),
         rights: token.rights.iter().copied().collect(),
         parties: token
-            .parties
+            .permitted_parties
             .as_ref()
             .map(|parties| parties.iter().map(|party| desk.engine.names().address_book().party_text(party)).collect()),
-        confined: token.is_scoped,
-        limits: token.limits.as_ref().map(|_| limits),
+        confined: token.is_party_scoped,
+        limits: token.delivery_limits_by_asset.as_ref().map(|_| limits),
         secret: None,
     })
 }
@@ -103,12 +103,15 @@ pub(crate) async fn register_token(
     }
     let name = parse_token_name(&new_token.name)?;
     let parties = |parties: &Vec<String>| {
-        parties.iter().map(|party| desk.engine.names().party("parties", party)).collect::<Result<BTreeSet<_>, _>>()
+        parties
+            .iter()
+            .map(|party| desk.engine.names().resolve_party("parties", party))
+            .collect::<Result<BTreeSet<_>, _>>()
     };
     let parties = new_token.parties.as_ref().map(parties).transpose()?;
     let mut limits = BTreeMap::new();
     for limit in new_token.limits.iter().flatten() {
-        let (asset, quantity_max) = desk.engine.assets().amount("limits", limit).await?;
+        let (asset, quantity_max) = desk.engine.assets().resolve_amount("limits", limit).await?;
         if limits.insert(asset, quantity_max).is_some() {
             return Err(Problem::bad_request("limits", format!("lists {} twice", asset.symbol)).into());
         }
@@ -116,12 +119,12 @@ pub(crate) async fn register_token(
     let token = AccessToken {
         name,
         rights: new_token.rights.into_iter().collect(),
-        parties,
-        is_scoped: new_token.confined,
-        limits: new_token.limits.map(|_| limits),
+        permitted_parties: parties,
+        is_party_scoped: new_token.confined,
+        delivery_limits_by_asset: new_token.limits.map(|_| limits),
     };
     let response = TokenView { secret: Some(secret.clone()), ..token_view(desk, &token).await? };
-    if token.is_scoped {
+    if token.is_party_scoped {
         desk.engine.client().separate_counterparties();
     }
     desk.run_blocking(move |desk| desk.tokens.add(token, &secret)).await?;

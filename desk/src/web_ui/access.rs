@@ -22,7 +22,7 @@ pub(super) fn token_form(form: &FilledForm) -> Markup {
     html! {
         form #add-token .card method="post" action="/tokens/review" {
             h2 { "Add a token" }
-            (form.general_error(&["token", "party"]))
+            (form.render_non_field_error(&["token", "party"]))
             .two { (form.text_field("token", "Token name", "", None)) (form.text_field("party", "Party", "", Some("parties"))) }
             (form.dropdown("rights", "Rights", &choices([("settle", "View and settle"), ("see", "View only")])))
             (form.dropdown("sight", "Visibility", &choices([("own", "Only this party's activity"), ("all", "All parties of the desk")])))
@@ -44,19 +44,21 @@ pub(super) async fn review_token(ui_request: UiRequest, values: FormValues) -> R
     let back = &format!("/parties?{}#add-token", values.query_string());
     let review = ReviewScreen {
         summary,
-        consequence,
+        reversibility_notice: consequence,
         button_label: "Add the token",
         action_path: "/tokens",
         back_path: back,
-        section: "/parties",
+        navigation_section: "/parties",
     };
     Ok(review.respond(&ui_request, &values))
 }
 
 fn describe_token(ui_request: &UiRequest, values: &FormValues) -> Result<Markup, Problem> {
     let name = parse_token_name(values.get_required("token")?)?;
-    let party =
-        party_markup(&ui_request.desk, &ui_request.desk.engine.names().party("party", values.get_required("party")?)?);
+    let party = party_markup(
+        &ui_request.desk,
+        &ui_request.desk.engine.names().resolve_party("party", values.get_required("party")?)?,
+    );
     Ok(html! {
         p .lead {
             "The token " strong { (name) } " will see "

@@ -28,7 +28,7 @@ use crate::desk::Desk;
 const ROWS_MAX: usize = 100;
 /// The maximum number of levels (columns) drawn in a batch's transaction dependency graph. Within a level, conflicting
 /// transactions come first.
-const LEVELS_MAX: usize = 40;
+const GRAPH_LEVELS_MAX: usize = 40;
 const ROWS_PER_LEVEL_MAX: usize = 16;
 /// The horizontal distance between the columns of the transaction dependency graph, in pixels.
 const LEVEL_WIDTH_PX: usize = 84;
@@ -96,9 +96,9 @@ async fn render(
 async fn render_content(desk: &Arc<Desk>, visibility: &Visibility, number: u64) -> Result<[Markup; 2], HttpFailure> {
     let stream_closed_error = || Problem::new(ProblemKind::ShuttingDown, "the node closed the stream");
     let client = desk.engine.client();
-    let batch = batches::stream_from(client, number).await?.next().await.ok_or_else(stream_closed_error)??;
+    let batch = batches::stream_batches_from(client, number).await?.next().await.ok_or_else(stream_closed_error)??;
     let (head, is_complete) = (batch.head(), matches!(batch, FetchedBatch::Full(_)) && !visibility.is_scoped());
-    let mut outcomes = batch.transactions(client, |_| true).await?;
+    let mut outcomes = batch.load_transactions(client, |_| true).await?;
     outcomes.retain(|outcomes| batches::is_visible(visibility, outcomes));
     let draw = move |desk: &Desk| {
         let (records, transactions): (Vec<_>, Vec<_>) = outcomes.into_iter().unzip();
@@ -171,7 +171,7 @@ fn render_graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Marku
         (has_conflict[conflict.earlier], has_conflict[conflict.later]) = (true, true);
     }
     let mut centres = BTreeMap::new();
-    for (level, mut indices) in dependencies.levels().into_iter().take(LEVELS_MAX).enumerate() {
+    for (level, mut indices) in dependencies.levels().into_iter().take(GRAPH_LEVELS_MAX).enumerate() {
         indices.sort_by_key(|index| !has_conflict[*index]);
         for (row, index) in indices.into_iter().take(ROWS_PER_LEVEL_MAX).enumerate() {
             centres

@@ -33,7 +33,7 @@ const ROWS_PER_PAGE: usize = 30;
 /// The maximum number of journal reads for one screen. Each read scans at most 10,000 settlements.
 const JOURNAL_READS_MAX: usize = 10;
 /// The number of open proposals shown at the top of the blotter.
-const OPEN_PROPOSAL_ROWS: usize = 5;
+const SHOWN_OPEN_PROPOSALS_MAX: usize = 5;
 /// The maximum number of notices about missing journal batches that the blotter shows below its list. The most recent
 /// notices are shown.
 const GAP_NOTICES_MAX: usize = 3;
@@ -96,7 +96,7 @@ async fn render(ui_request: UiRequest, query: FormValues) -> Result<Screen, Http
     let is_unfiltered = query.non_empty_fields().all(|(name, _)| name == "party");
     let open = SettlementFilter { status: Some(SettlementStatus::Open), ..filter.clone() };
     let open = if is_unfiltered {
-        newest_settlements(desk, open, None, OPEN_PROPOSAL_ROWS).await?
+        newest_settlements(desk, open, None, SHOWN_OPEN_PROPOSALS_MAX).await?
     } else {
         ReadPage::default()
     };
@@ -151,8 +151,8 @@ async fn search(
     if let Some(exact) = exact.ok().and_then(|exact| exact.reference).filter(|_| after.is_none()) {
         let filter = SettlementFilter { reference: Some(exact), reference_substring: None, ..filter };
         page.records.extend(newest_settlements(desk, filter, None, ROWS_PER_PAGE).await?.records);
-        page.records.sort_by_key(|record| Reverse(record.position));
-        page.records.dedup_by_key(|record| record.position);
+        page.records.sort_by_key(|record| Reverse(record.journal_position));
+        page.records.dedup_by_key(|record| record.journal_position);
     }
     Ok((page, reads > 1))
 }
@@ -247,7 +247,7 @@ async fn render_settlement_from_ledger(
             (legs_markup(desk, &decimals, &record.legs, 3))
             p .hint { "This settlement is not in the desk's journal, but the ledger retains its reference and will \
                 not settle it again." }
-            (super::components::duplicate_warnings_markup(&desk.engine.presenter().warnings().for_settlement(&record, None).await))
+            (super::components::duplicate_warnings_markup(&desk.engine.presenter().pruning_warnings().for_settlement(&record, None).await))
         }
     })
 }

@@ -55,10 +55,12 @@ pub(super) async fn render_operator_sections(ui_request: &UiRequest) -> Markup {
 
 async fn render_recent_batches(client: &Client, newest: u64) -> Result<Markup, Problem> {
     let (proofs, coverage) =
-        tokio::try_join!(client.proof_status(Consistency::Local), client.coverage(Consistency::Local))?;
+        tokio::try_join!(client.proof_status(Consistency::Local), client.proof_coverage(Consistency::Local))?;
     let read = async |first: u64| {
-        let heads =
-            batches::stream_from(client, first).await?.take((first..=newest).count()).map_ok(|batch| batch.head());
+        let heads = batches::stream_batches_from(client, first)
+            .await?
+            .take((first..=newest).count())
+            .map_ok(|batch| batch.head());
         heads.try_collect::<Vec<Head>>().await
     };
     // Read one extra head, whose log size is needed to count the transactions of the first batch shown.

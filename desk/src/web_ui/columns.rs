@@ -1,7 +1,7 @@
 //! Renders how a trade file's columns were interpreted, and the questions about ambiguous columns.
 
 use maud::{Markup, html};
-use trades::{ColumnMeaning, FileQuestion, InterpretationReport};
+use trades::{AmbiguityQuestion, ColumnMeaning, FieldMappingReport};
 
 use super::components::format_sentence;
 
@@ -13,13 +13,13 @@ pub(super) struct MappingChoices {
     pub(super) may_save: bool,
 }
 
-pub(super) fn render_column_report(reading: &InterpretationReport) -> Markup {
+pub(super) fn render_column_report(reading: &FieldMappingReport) -> Markup {
     let list = |names: &[String]| html! { @for (index, name) in names.iter().enumerate() { @if index > 0 { ", " } bdi { (name) } } };
     html! {
         section .card {
-            h2 { @if reading.lists_xml_elements { "Elements" } @else { "Columns" } }
+            h2 { @if reading.is_for_xml_file { "Elements" } @else { "Columns" } }
             dl .facts {
-                @for (heading, meaning) in &reading.used_fields { div { dt { bdi { (heading) } } dd { (meaning.replace('_', " ")) } } }
+                @for (heading, meaning) in &reading.used_fields_with_meanings { div { dt { bdi { (heading) } } dd { (meaning.replace('_', " ")) } } }
             }
             p { "Not read: " @if reading.ignored_fields.is_empty() { "none" } (list(&reading.ignored_fields)) }
             @if let Some(sheet) = &reading.sheet { p { "Sheet: " bdi { (sheet) } } }
@@ -31,8 +31,12 @@ pub(super) fn render_column_report(reading: &InterpretationReport) -> Markup {
 
 /// Renders a question about an ambiguous file. Choosing an option is not required, because a saved or manual mapping
 /// can be used instead.
-pub(super) fn render_question(number: usize, question: &FileQuestion) -> Markup {
-    let name = if question.option == "columns" { format!("columns-{number}") } else { question.option.to_owned() };
+pub(super) fn render_question(number: usize, question: &AmbiguityQuestion) -> Markup {
+    let name = if question.resolving_option_name == "columns" {
+        format!("columns-{number}")
+    } else {
+        question.resolving_option_name.to_owned()
+    };
     html! {
         fieldset {
             legend { bdi { (format_sentence(&question.summary())) } }

@@ -17,10 +17,10 @@ const COLUMNS_MAX: usize = 8;
 const SHADE_COUNT: usize = 4;
 /// The highest number of lost conflicts over one position for which the heat map recommends the `serial` contention
 /// strategy.
-const SERIAL_CONTENDERS_MAX: usize = 2;
+const SERIAL_STRATEGY_CONFLICTS_MAX: usize = 2;
 /// The highest number of lost conflicts over one position for which the heat map recommends the `batching:50`
 /// contention strategy. That strategy combines up to 50 payments in one transaction.
-const BATCHING_CONTENDERS_MAX: usize = 50;
+const BATCHING_STRATEGY_CONFLICTS_MAX: usize = 50;
 
 pub(super) fn heat_map(desk: &Desk, conflicts: &[TransactionConflict]) -> Markup {
     if conflicts.is_empty() {
@@ -98,9 +98,9 @@ fn render_remedy(
     let contenders = group_by_frequency(lost_conflicts.iter().copied(), |race| race.output)
         .first()
         .map_or(0, |(_, lost_conflicts)| lost_conflicts.len());
-    let strategy = if contenders <= SERIAL_CONTENDERS_MAX {
+    let strategy = if contenders <= SERIAL_STRATEGY_CONFLICTS_MAX {
         "serial"
-    } else if contenders <= BATCHING_CONTENDERS_MAX {
+    } else if contenders <= BATCHING_STRATEGY_CONFLICTS_MAX {
         "batching:50"
     } else {
         "shards:16:50"

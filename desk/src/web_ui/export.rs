@@ -74,7 +74,7 @@ fn add_rows(desk: &Desk, decimals: &AssetDecimals, table: &mut CsvWriter, record
         legs => legs.iter().map(|leg| (leg, None)).collect(),
     };
     let kinds = [(EventKind::Paid, "payment"), (EventKind::Issued, "issue")];
-    let kind = kinds.into_iter().find(|(event, _)| *event == record.event).map_or("swap", |(_, kind)| kind);
+    let kind = kinds.into_iter().find(|(event, _)| *event == record.event_kind).map_or("swap", |(_, kind)| kind);
     for (leg, return_leg) in rows {
         let mut amounts = [const { (String::new(), String::new()) }; 2];
         for (cells, leg) in amounts.iter_mut().zip([leg].into_iter().chain(return_leg)) {

@@ -36,7 +36,7 @@ pub(super) async fn dismiss(ui_request: UiRequest, PathParameter(id): PathParame
 /// Renders a card that lists the newest unresolved failures and the files that have problems or await approval. Returns
 /// `None` if there is nothing to list.
 pub(super) async fn render_needs_attention_card(ui_request: &UiRequest) -> Result<Option<Markup>, Problem> {
-    let store = &ui_request.desk.results;
+    let store = &ui_request.desk.result_store;
     let open = FailureFilter {
         visibility: ui_request.visibility(),
         state: Some(FailureState::Open),
@@ -79,7 +79,7 @@ async fn render(ui_request: UiRequest, query: FormValues) -> Result<Screen, Http
     };
     let page = ui_request
         .desk
-        .results
+        .result_store
         .list_failures(&filter, parse_optional_number("after", query.get("after"))?, ROWS_PER_PAGE)
         .await?;
     let body = html! {
@@ -176,7 +176,7 @@ fn describe_terms(terms: &WrittenTerms) -> Markup {
 fn remedy_text(failure: &FailureView) -> &'static str {
     match (failure.problem.is_unknown, failure.problem.code, failure.file.is_some()) {
         (true, ..) => "The outcome is unknown. Resubmit the same instruction, which settles at most once.",
-        (false, proto::problem::codes::REFERENCE_TAKEN, _) => {
+        (false, proto::problem::codes::REFERENCE_ALREADY_USED, _) => {
             "If this is a new trade, submit it under a new reference. Then dismiss this failure."
         }
         (false, _, true) => "Fix the problem and resubmit the whole file.",

@@ -44,7 +44,7 @@ pub(super) fn approval_path(id: impl std::fmt::Display) -> String {
 /// Renders the files awaiting approval, oldest first, or returns `None` if there are none.
 pub(super) async fn render_files_awaiting_approval(ui_request: &UiRequest) -> Option<Markup> {
     let (files, mut rows) = (
-        ui_request.desk.engine.instruction_service().files_awaiting_approval(&ui_request.visibility()),
+        ui_request.desk.engine.instruction_service().pending_approval_counts_by_file(&ui_request.visibility()),
         Vec::new(),
     );
     for (id, count) in files.iter().take(LISTED_FILES_MAX) {
@@ -63,7 +63,7 @@ pub(super) async fn render_files_awaiting_approval(ui_request: &UiRequest) -> Op
 
 /// Returns the file's name, or a label with its id if its results were deleted or are not visible to the caller.
 async fn file_name(ui_request: &UiRequest, id: u64) -> String {
-    let file = ui_request.desk.results.file_summary(&ui_request.visibility(), id).await;
+    let file = ui_request.desk.result_store.file_summary(&ui_request.visibility(), id).await;
     file.ok().and_then(|file| file.name).unwrap_or_else(|| format!("File {id}"))
 }
 
@@ -72,7 +72,7 @@ async fn render(ui_request: UiRequest, id: u64) -> Result<Screen, HttpFailure> {
         ui_request.desk.engine.instruction_service().file_instructions(&ui_request.visibility(), id).await?,
         file_name(&ui_request, id).await,
     );
-    let has_results = ui_request.desk.results.file_summary(&ui_request.visibility(), id).await.is_ok();
+    let has_results = ui_request.desk.result_store.file_summary(&ui_request.visibility(), id).await.is_ok();
     let body = html! {
         form #approval .card.narrow method="post" action=(approval_path(id)) {
             h1 { (untrusted_text_markup(&name)) }

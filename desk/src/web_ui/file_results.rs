@@ -17,16 +17,20 @@ pub(super) async fn render_results_screen(
     id: String,
     query: FormValues,
 ) -> Result<Screen, HttpFailure> {
-    let (store, path) = (&ui_request.desk.results, format!("/files/{id}"));
+    let (store, path) = (&ui_request.desk.result_store, format!("/files/{id}"));
     let file = store.file_summary(&ui_request.visibility(), results::parse_id("file", &id)?).await?;
     let (status, after) = (
         results::parse_line_status(query.get("status"))?,
         results::parse_optional_number("after", query.get("after"))?,
     );
     let page = store.line_results(&file, status, after.unwrap_or_default(), ROWS_PER_PAGE).await?;
-    let file_instructions =
-        results::queued_instructions(&ui_request.desk, &ui_request.visibility(), &file, after.unwrap_or_default())
-            .await?;
+    let file_instructions = results::load_queued_file_instructions(
+        &ui_request.desk,
+        &ui_request.visibility(),
+        &file,
+        after.unwrap_or_default(),
+    )
+    .await?;
     let link = |status: &str, after: u64| {
         format!(
             "{path}?{}",
@@ -65,7 +69,7 @@ pub(super) async fn render_results_screen(
                     (render_line_table(&page.lines))
                     .pages {
                         @if after.is_some_and(|after| after > 0) { a href=(link(status.unwrap_or_default(), 0)) { "← First" } }
-                        @if let Some(next) = page.next_after_line { a #older href=(link(status.unwrap_or_default(), next)) { "Next →" } }
+                        @if let Some(next) = page.next_page_cursor { a #older href=(link(status.unwrap_or_default(), next)) { "Next →" } }
                     }
                 }
             }

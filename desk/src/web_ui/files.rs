@@ -42,7 +42,7 @@ pub(super) async fn show_file_list(
 
 async fn render_file_list(ui_request: UiRequest, after: Option<u64>) -> Result<Screen, HttpFailure> {
     let filter = FileFilter { visibility: ui_request.visibility(), ..FileFilter::default() };
-    let past = ui_request.desk.results.list_files(&filter, after, FILES_PER_PAGE).await?;
+    let past = ui_request.desk.result_store.list_files(&filter, after, FILES_PER_PAGE).await?;
     let approval_list = super::file_approval::render_files_awaiting_approval(&ui_request).await;
     let mut uploads = ui_request.desk.uploads.owned_by(&ui_request.principal);
     uploads.retain(|upload| after.is_none() && past.files.iter().all(|file| file.id != upload.id.to_string()));
@@ -96,7 +96,7 @@ pub(super) async fn receive_upload(
     principal.token.require_right(TokenRight::Settle)?;
     let name = query.get("name").unwrap_or("trades").chars().take(FILE_NAME_CHARACTERS_MAX).collect();
     let file = desk.engine.spool().receive(request.into_body().into_data_stream()).await?;
-    let upload = desk.uploads.add(principal, desk.results.next_id(), name, file)?;
+    let upload = desk.uploads.add(principal, desk.result_store.next_id(), name, file)?;
     upload.start_run(
         desk,
         principal,
@@ -112,7 +112,8 @@ pub(super) async fn show(
     QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     let Some(upload) = find_upload(&ui_request, &id).ok().filter(|_| query.non_empty_fields().next().is_none()) else {
-        let file = ui_request.desk.results.file_summary(&ui_request.visibility(), id.parse().unwrap_or_default()).await;
+        let file =
+            ui_request.desk.result_store.file_summary(&ui_request.visibility(), id.parse().unwrap_or_default()).await;
         let id =
             file.map_err(|absent| if absent.kind == ProblemKind::NotFound { upload_not_found() } else { absent })?.id;
         return ui_request
@@ -121,8 +122,10 @@ pub(super) async fn show(
     };
     let may_save = ui_request.principal.token.require_right(TokenRight::Administer).is_ok();
     // Ignore an unreadable mappings file here, because the dry run fails and reports it.
-    let saved_mappings =
-        ui_request.desk.run_blocking(|desk| Ok(desk.engine.files().mappings().list().unwrap_or_default())).await?;
+    let saved_mappings = ui_request
+        .desk
+        .run_blocking(|desk| Ok(desk.engine.trade_file_service().mappings().list().unwrap_or_default()))
+        .await?;
     let choices =
         MappingChoices { saved_names: saved_mappings.into_iter().map(|mapping| mapping.name).collect(), may_save };
     ui_request.show(move |_ui_request| ready(Ok(render_upload_screen(&upload, &choices))).boxed()).await
@@ -169,7 +172,7 @@ pub(super) async fn download_response_file(
     PathParameter(id): PathParameter,
 ) -> Result<Response, HttpFailure> {
     let Ok(upload) = find_upload(&ui_request, &id) else {
-        return crate::http::results::response_file(&ui_request.desk, &ui_request.visibility(), &id).await;
+        return crate::http::results::serve_response_file(&ui_request.desk, &ui_request.visibility(), &id).await;
     };
     let Some(RunOutcome::Completed { response, media_type, extension }) = upload.latest_run().outcome else {
         return Err(Problem::new(ProblemKind::NotFound, "this file has no response file yet").into());
@@ -210,7 +213,9 @@ fn state_badge(run: &UploadRun) -> Markup {
         (None, true) => ("", "being checked"),
         (None, false) => ("open", "settling"),
         (Some(RunOutcome::Ambiguous(_)), _) => ("open", "needs an answer"),
-        (Some(RunOutcome::Completed { .. }), true) if run.already_settled_count > 0 && run.new_line_count() == 0 => {
+        (Some(RunOutcome::Completed { .. }), true)
+            if run.already_settled_count > 0 && run.ready_to_settle_line_count() == 0 =>
+        {
             ("settled", "already settled")
         }
         (Some(RunOutcome::Completed { .. }), true) => ("open", "checked, not settled"),
@@ -239,7 +244,7 @@ fn render_upload_screen(upload: &Upload, choices: &MappingChoices) -> Screen {
             form #next .stack data-live method="post" action=(path) { (render_next_actions(&run, &path, choices)) }
         }
         #sums data-live { (render_totals(&run.totals)) }
-        #columns data-live { @if let Some(reading) = &run.column_report { (render_column_report(reading)) } }
+        #columns data-live { @if let Some(reading) = &run.field_mapping_report { (render_column_report(reading)) } }
         #failed data-live { (render_lines("Failed lines", &run.failed_lines, run.count_with_status(LineStatus::Failed))) }
         #lines data-live {
             @let title = if run.options.dry_run { "Preview" } else { "Results by line" };
@@ -264,11 +269,12 @@ fn render_progress(run: &UploadRun, lines: u64) -> Markup {
 
 fn render_next_actions(run: &UploadRun, path: &str, choices: &MappingChoices) -> Markup {
     let recheck_button = html! { button name="action" value="check" { "Check again" } };
-    let has_choices = run.options.mapping_overrides != FileMapping::default() || run.options.mapping.is_some();
+    let has_choices =
+        run.options.mapping_overrides != FileMapping::default() || run.options.saved_mapping_name.is_some();
     let reset_button =
         html! { @if has_choices { button name="action" value="forget" formnovalidate { "Reset my answers" } } };
     html! {
-        @if run.is_forced_dry_run { p .wrong role="alert" { "The date or the address book has changed, so the file was checked again. Nothing has settled." } }
+        @if run.is_downgraded_to_dry_run { p .wrong role="alert" { "The date or the address book has changed, so the file was checked again. Nothing has settled." } }
         @if matches!(run.outcome, Some(RunOutcome::Completed { .. })) && run.options.dry_run { (render_settle_explanation(run)) }
         @match &run.outcome {
             None => .actions {
@@ -284,7 +290,7 @@ fn render_next_actions(run: &UploadRun, path: &str, choices: &MappingChoices) ->
                 .actions { button .primary name="action" value="check" { "Apply answers" } (reset_button) }
             },
             Some(RunOutcome::Completed { .. }) => .actions {
-                @let new = run.new_line_count();
+                @let new = run.ready_to_settle_line_count();
                 @if run.options.dry_run && run.count_with_status(LineStatus::DryRunPassed) > 0 {
                     button .primary[new > 0] name="action" value="settle" {
                         @if new == 0 { "Report on each line" } @else { "Settle\u{a0}" (number_markup(new)) "\u{a0}" @if new == 1 { "line" } @else { "lines" } }
@@ -293,10 +299,10 @@ fn render_next_actions(run: &UploadRun, path: &str, choices: &MappingChoices) ->
                 @if let Some(file) = run.approval_file_id { a #approve .button href=(super::file_approval::approval_path(file)) { "Review for approval" } }
                 a #answer .button.primary[!run.options.dry_run] href={ (path) "/answer" } download { "Download all results" }
                 (recheck_button)
-                @if run.options.dry_run { (queueing_toggle(run)) (reset_button) } @else { a href={ (path) "?after=0" } { "Browse all lines" } }
+                @if run.options.dry_run { (render_queueing_toggle(run)) (reset_button) } @else { a href={ (path) "?after=0" } { "Browse all lines" } }
                 @if run.options.dry_run && new > 0 { span .hint { "The check did not settle or reserve anything." } }
             },
-            Some(RunOutcome::Failed(reason)) => { (problem_markup(reason)) (manual_mapping_fields(choices, run.save_mapping_as.as_deref())) .actions { (recheck_button) @if run.options.dry_run { (queueing_toggle(run)) } (reset_button) a href="/files" { "Upload another file" } } },
+            Some(RunOutcome::Failed(reason)) => { (problem_markup(reason)) (manual_mapping_fields(choices, run.save_mapping_as.as_deref())) .actions { (recheck_button) @if run.options.dry_run { (render_queueing_toggle(run)) } (reset_button) a href="/files" { "Upload another file" } } },
             Some(RunOutcome::Stopped) => .actions {
                 (recheck_button)
                 @if !run.options.dry_run { span .hint { "Lines that were in flight may still have settled. Check the file again to see which." } }
@@ -324,7 +330,7 @@ fn render_settle_explanation(run: &UploadRun) -> Markup {
 }
 
 /// Renders the button that switches the file between queued and immediate settlement, and then repeats the dry run.
-fn queueing_toggle(run: &UploadRun) -> Markup {
+fn render_queueing_toggle(run: &UploadRun) -> Markup {
     html! {
         button #keep name="keep" value=(!run.options.should_queue) formnovalidate {
             @if run.options.should_queue { "Check without queueing" } @else { "Check with queueing" }

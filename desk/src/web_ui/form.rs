@@ -100,7 +100,7 @@ impl FilledForm {
     }
 
     /// Renders the form's error, unless it is already shown next to one of `fields`.
-    pub(super) fn general_error(&self, fields: &[&str]) -> Markup {
+    pub(super) fn render_non_field_error(&self, fields: &[&str]) -> Markup {
         let is_shown = fields.iter().any(|field| self.field_error(field).is_some());
         html! { @if let Some(failure) = self.failure.as_ref().filter(|_| !is_shown) { (problem_markup(&failure.0)) } }
     }

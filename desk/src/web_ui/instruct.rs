@@ -18,8 +18,8 @@ use super::signing;
 use crate::problems::http_failure;
 use crate::tokens::TokenRight;
 
-const ACTIONS: [(&str, &str); 3] = [("propose", "Swap"), ("pay", "Payment"), ("issue", "Issue")];
-const FIELDS: [&str; 6] = ["party", "counterparty", "deliver", "receive", "reference", "expires_in"];
+const ACTION_TABS: [(&str, &str); 3] = [("propose", "Swap"), ("pay", "Payment"), ("issue", "Issue")];
+const FORM_FIELDS: [&str; 6] = ["party", "counterparty", "deliver", "receive", "reference", "expires_in"];
 
 pub(super) async fn show(
     ui_request: UiRequest,
@@ -76,7 +76,7 @@ pub(super) async fn show_review(
         InstructionAction::Withdraw => ("Withdraw", "Nothing settles, and the locked funds are released."),
     };
     let check = async {
-        let mut dry_run = ui_request.desk.engine.dry_runs().begin(ui_request.principal.clone());
+        let mut dry_run = ui_request.desk.engine.dry_run_service().begin(ui_request.principal.clone());
         dry_run.check(0, instruction.clone()).await.result().await.map_err(http_failure)
     };
     let preview = with_screen_timeout(check).await?;
@@ -90,22 +90,20 @@ pub(super) async fn show_review(
     };
     let (button, consequence) =
         if preview.repeats { ("View the settlement", "Nothing will change.") } else { (button, consequence) };
-    Ok(
-        ReviewScreen {
-            summary,
-            consequence,
-            button_label: button,
-            action_path: action,
-            back_path,
-            section: "/blotter",
-        }
-        .respond(ui_request, values),
-    )
+    Ok(ReviewScreen {
+        summary,
+        reversibility_notice: consequence,
+        button_label: button,
+        action_path: action,
+        back_path,
+        navigation_section: "/blotter",
+    }
+    .respond(ui_request, values))
 }
 
 fn is_signed_externally(ui_request: &UiRequest, instruction: &Instruction) -> Result<bool, Problem> {
     let names = ui_request.desk.engine.names();
-    let party = names.party("party", &instruction.party)?;
+    let party = names.resolve_party("party", &instruction.party)?;
     Ok(!names.is_own_party(&party) && !names.is_key_missing(&party) && instruction.action != InstructionAction::Swap)
 }
 
@@ -115,7 +113,7 @@ pub(super) async fn execute(ui_request: &UiRequest, values: &FormValues) -> Resu
     ui_request.principal.token.require_right(TokenRight::Settle)?;
     let (desk, instruction) = (&ui_request.desk, parse_instruction(values)?);
     if is_signed_externally(ui_request, &instruction)? {
-        let prepared = Box::pin(desk.engine.signing().prepare(&*ui_request.principal, &instruction))
+        let prepared = Box::pin(desk.engine.external_signing().prepare(&*ui_request.principal, &instruction))
             .await
             .map_err(http_failure)?;
         return signing::request_instruction_signature(ui_request, &prepared).await;
@@ -143,7 +141,7 @@ pub(super) async fn execute(ui_request: &UiRequest, values: &FormValues) -> Resu
 pub(super) fn parse_instruction(values: &FormValues) -> Result<Instruction, Problem> {
     let mut fields = Map::new();
     values.get_required("party")?;
-    for name in FIELDS.into_iter().chain(["action", "terms"]) {
+    for name in FORM_FIELDS.into_iter().chain(["action", "terms"]) {
         // Ignore `expires_in` for a swap. Proposals and swaps share a form, but only proposals expire.
         let is_unused = name == "expires_in" && values.get("action") == Some("swap");
         let Some(value) = values.get(name).filter(|_| !is_unused) else { continue };
@@ -169,7 +167,7 @@ pub(super) fn party_options(ui_request: &UiRequest) -> Vec<(String, String)> {
 }
 
 /// Renders the switch between the immediate and queued settlement forms.
-pub(super) fn mode_switch(is_queued: bool) -> Markup {
+pub(super) fn render_settlement_mode_switch(is_queued: bool) -> Markup {
     html! {
         nav .switch aria-label="Settlement mode" {
             a href="/new" aria-current=[(!is_queued).then_some("page")] { "Immediate" }
@@ -193,8 +191,8 @@ fn queue_form_link(form: &FilledForm) -> Option<String> {
 }
 
 fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
-    let selected_action = ACTIONS.into_iter().find(|(action, _)| form.values.get("action") == Some(action));
-    let ((action, _), party_options) = (selected_action.unwrap_or(ACTIONS[0]), party_options(ui_request));
+    let selected_action = ACTION_TABS.into_iter().find(|(action, _)| form.values.get("action") == Some(action));
+    let ((action, _), party_options) = (selected_action.unwrap_or(ACTION_TABS[0]), party_options(ui_request));
     let (is_swap, is_issue) = (action == "propose", action == "issue");
     let names = ui_request.desk.engine.names();
     let is_signed_here =
@@ -202,14 +200,14 @@ fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
     let has_two_keys = names.followed_parties_by_name().into_values().filter(is_signed_here).nth(1).is_some();
     let body = html! {
         form .card.narrow method="post" action="/new/review" {
-            .heading { h1 { "New settlement" } (mode_switch(false)) }
+            .heading { h1 { "New settlement" } (render_settlement_mode_switch(false)) }
             nav .tabs aria-label="Settlement type" {
-                @for (other, name) in ACTIONS { a href={ "/new?action=" (other) } aria-current=[(other == action).then_some("page")] { (name) } }
+                @for (other, name) in ACTION_TABS { a href={ "/new?action=" (other) } aria-current=[(other == action).then_some("page")] { (name) } }
             }
             @if party_options.is_empty() {
                 p .empty { "You cannot act for any party yet. " a href="/parties" { "Add a party" } " first." }
             } @else {
-                (form.general_error(&FIELDS))
+                (form.render_non_field_error(&FORM_FIELDS))
                 @if let Some(path) = queue_form_link(form) { p { a #keep href=(path) { "Queue it instead" } " to settle it as soon as possible." } }
                 @if !is_swap { input type="hidden" name="action" value=(action); }
                 .two {

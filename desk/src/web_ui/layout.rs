@@ -25,7 +25,7 @@ const NAVIGATION_SECTIONS: [(&str, &str); 7] = [
 pub(super) struct Screen {
     title: String,
     /// The path of the navigation section that the screen belongs to.
-    section: &'static str,
+    navigation_section: &'static str,
     body: Markup,
     /// Whether the screen can still change, so that the browser should subscribe to updates.
     pub(super) has_auto_updates: bool,
@@ -33,11 +33,11 @@ pub(super) struct Screen {
 
 impl Screen {
     pub(super) fn new(title: impl Into<String>, body: Markup) -> Self {
-        Self { title: title.into(), section: "", body, has_auto_updates: false }
+        Self { title: title.into(), navigation_section: "", body, has_auto_updates: false }
     }
 
     pub(super) fn in_section(self, section: &'static str) -> Self {
-        Self { section, ..self }
+        Self { navigation_section: section, ..self }
     }
 
     pub(super) fn with_auto_updates(self, auto_updates: bool) -> Self {
@@ -75,7 +75,7 @@ pub(super) fn render_document(desk: &Desk, token: Option<&AccessToken>, screen: 
                     @if let Some(token) = token {
                         nav aria-label="Sections" {
                             @for (path, name) in NAVIGATION_SECTIONS.into_iter().chain(token.require_right(TokenRight::Administer).ok().map(|()| ("/settings", "Settings"))) {
-                                a href=(path) aria-current=[(path == screen.section).then_some("page")] { (name) }
+                                a href=(path) aria-current=[(path == screen.navigation_section).then_some("page")] { (name) }
                             }
                             a href="/docs/" { "API" }
                         }
@@ -117,7 +117,7 @@ pub(super) fn main_element(desk: &Desk, token: &AccessToken, screen: &Screen) ->
                 @for warning in desk.policy_watch.warnings(|party| token.visibility().includes_party(party)).iter().take(POLICY_WARNINGS_MAX) {
                     p .banner { bdi { (super::components::format_sentence(warning)) } }
                 }
-                @if !token.is_scoped && !desk.engine.names().warnings().is_empty() {
+                @if !token.is_party_scoped && !desk.engine.names().warnings().is_empty() {
                     p .banner { "A key is missing, or a party name or asset symbol has been reassigned. See " a href="/parties" { "Parties" } "." }
                 }
             }

@@ -29,7 +29,7 @@ const EXAMPLE_ASSETS: [(&str, &str, &str, u8, &str); 2] =
 
 /// The entered values and any error for each form on the Parties screen.
 #[derive(Debug, Clone, Default)]
-struct PartyForms {
+struct PartiesScreenForms {
     party: FilledForm,
     asset: FilledForm,
     token: FilledForm,
@@ -37,8 +37,10 @@ struct PartyForms {
 
 pub(super) async fn show_token_error(ui_request: UiRequest, token: FilledForm) -> Result<Response, HttpFailure> {
     ui_request.principal.token.require_right(TokenRight::Administer)?;
-    Ok(ui_request
-        .respond(token.status(), &render(ui_request.clone(), PartyForms { token, ..PartyForms::default() }).await?))
+    Ok(ui_request.respond(
+        token.status(),
+        &render(ui_request.clone(), PartiesScreenForms { token, ..PartiesScreenForms::default() }).await?,
+    ))
 }
 
 /// Shows the Parties screen. Query parameters refill a form when the user returns from the confirmation screen.
@@ -46,7 +48,7 @@ pub(super) async fn show(
     ui_request: UiRequest,
     QueryParameters(values): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    let mut forms = PartyForms::default();
+    let mut forms = PartiesScreenForms::default();
     let form = match (values.get("symbol"), values.get("token")) {
         (Some(_), _) => &mut forms.asset,
         (None, Some(_)) => &mut forms.token,
@@ -64,11 +66,11 @@ pub(super) async fn review_party(ui_request: UiRequest, values: FormValues) -> R
             let back_path = &format!("/parties?{}#add-party", values.query_string());
             let review = ReviewScreen {
                 summary,
-                consequence,
+                reversibility_notice: consequence,
                 button_label: "Add the party",
                 action_path: "/parties",
                 back_path,
-                section: "/parties",
+                navigation_section: "/parties",
             };
             return Ok(review.respond(&ui_request, &values));
         }
@@ -77,7 +79,7 @@ pub(super) async fn review_party(ui_request: UiRequest, values: FormValues) -> R
     let form = FilledForm::with_failure(values, failure);
     Ok(ui_request.respond(
         form.status(),
-        &render(ui_request.clone(), PartyForms { party: form, ..PartyForms::default() }).await?,
+        &render(ui_request.clone(), PartiesScreenForms { party: form, ..PartiesScreenForms::default() }).await?,
     ))
 }
 
@@ -153,11 +155,11 @@ pub(super) async fn review_asset(ui_request: UiRequest, values: FormValues) -> R
     let back_path = &format!("/parties?{}#add-asset", values.query_string());
     let review = ReviewScreen {
         summary,
-        consequence,
+        reversibility_notice: consequence,
         button_label: "Add the asset",
         action_path: "/assets",
         back_path,
-        section: "/parties",
+        navigation_section: "/parties",
     };
     Ok(review.respond(&ui_request, &values))
 }
@@ -173,7 +175,7 @@ pub(super) async fn add_party(ui_request: UiRequest, values: FormValues) -> Resu
     let form = FilledForm::with_failure(values, failure);
     Ok(ui_request.respond(
         form.status(),
-        &render(ui_request.clone(), PartyForms { party: form, ..PartyForms::default() }).await?,
+        &render(ui_request.clone(), PartiesScreenForms { party: form, ..PartiesScreenForms::default() }).await?,
     ))
 }
 
@@ -187,7 +189,7 @@ pub(super) async fn add_asset(ui_request: UiRequest, values: FormValues) -> Resu
 async fn show_asset_error(ui_request: UiRequest, form: FilledForm) -> Result<Response, HttpFailure> {
     Ok(ui_request.respond(
         form.status(),
-        &render(ui_request.clone(), PartyForms { asset: form, ..PartyForms::default() }).await?,
+        &render(ui_request.clone(), PartiesScreenForms { asset: form, ..PartiesScreenForms::default() }).await?,
     ))
 }
 
@@ -210,7 +212,7 @@ async fn try_add_asset(ui_request: &UiRequest, values: &FormValues) -> Result<Re
         register_asset(desk, &ui_request.principal, NewAsset { name: None, decimals: None, ..new }).await?;
         return signing::request_signature(
             ui_request,
-            &desk.engine.signing().prepare_description(description).await.map_err(http_failure)?,
+            &desk.engine.external_signing().prepare_description(description).await.map_err(http_failure)?,
         )
         .await;
     }
@@ -255,7 +257,10 @@ pub(super) async fn add_example_data(ui_request: UiRequest) -> Result<Redirect, 
     Ok(Redirect::to("/"))
 }
 
-async fn render(ui_request: UiRequest, PartyForms { party, asset, token }: PartyForms) -> Result<Screen, HttpFailure> {
+async fn render(
+    ui_request: UiRequest,
+    PartiesScreenForms { party, asset, token }: PartiesScreenForms,
+) -> Result<Screen, HttpFailure> {
     let (desk, may_add) = (&ui_request.desk, ui_request.has_right(TokenRight::Administer));
     let body = html! {
         .heading { h1 { "Parties and assets" } }
@@ -355,7 +360,7 @@ fn party_form(form: &FilledForm) -> Markup {
     html! {
         form #add-party .card method="post" action="/parties/review" {
             h2 { "Add a party" }
-            (form.general_error(&["name", "address"]))
+            (form.render_non_field_error(&["name", "address"]))
             (form.text_field("name", "Name", "", None))
             (form.dropdown("key", "Key", &keys.map(|(value, text)| (value.to_owned(), text.to_owned()))))
             .for-other { (form.text_field("address", "Address", "Addresses begin with party1.", None)) }
@@ -368,7 +373,7 @@ fn asset_form(form: &FilledForm) -> Markup {
     html! {
         form #add-asset .card method="post" action="/assets/review" {
             h2 { "Add an asset" }
-            (form.general_error(&["issuer", "symbol", "name", "decimals"]))
+            (form.render_non_field_error(&["issuer", "symbol", "name", "decimals"]))
             .two {
                 (form.text_field("issuer", "Issuer", "", Some("parties")))
                 (form.text_field("symbol", "Symbol", "", None))

@@ -49,7 +49,7 @@ async fn render_party_balances(desk: &Arc<Desk>, party: &Party) -> Result<Markup
     }
     let (assets, as_of) = match desk.engine.holdings().cached_balances(party).await? {
         CachedBalances::Current(assets) => (assets, None),
-        CachedBalances::AsOf(assets, time) => (assets, Some(time)),
+        CachedBalances::StaleAsOf(assets, time) => (assets, Some(time)),
         CachedBalances::Computing => {
             return Ok(html! { .holder { h3 { (party_markup(desk, party)) } p .hint { "Calculating balances…" } } });
         }

@@ -50,7 +50,7 @@ struct CheckedTransaction {
 impl TrustedKeySource {
     async fn for_desk(desk: &Desk) -> Result<Self, Problem> {
         if let Some(trust) = desk.trust_watch.get() {
-            return Ok(Self::TrustFile(trust.file()));
+            return Ok(Self::TrustFile(trust.current_file()));
         }
         let client = desk.engine.client();
         let (cluster, status) = tokio::try_join!(client.fetch_cluster(), client.proof_status(Consistency::Local))?;
@@ -92,7 +92,7 @@ impl TrustedKeySource {
     }
 
     /// Returns the `--trust` flag for the suggested `seriatim verify` command.
-    fn trust_flag(&self) -> String {
+    fn trust_file_cli_argument(&self) -> String {
         match self {
             Self::TrustFile(file) => {
                 format!("--trust {}", shell_quote(&file.path().file_name().unwrap_or_default().to_string_lossy()))
@@ -123,12 +123,14 @@ fn shell_quote(text: &str) -> String {
 
 impl CheckedProofs {
     pub(super) async fn fetch_and_verify(desk: &Desk, events: &[SettlementRecord]) -> Result<Self, Problem> {
-        let (source, proofs) =
-            tokio::try_join!(TrustedKeySource::for_desk(desk), desk.engine.proofs().proofs_for_settlement(events))?;
+        let (source, proofs) = tokio::try_join!(
+            TrustedKeySource::for_desk(desk),
+            desk.engine.proof_archiver().proofs_for_settlement(events)
+        )?;
         let transactions = proofs
-            .transactions
+            .transaction_proofs
             .into_iter()
-            .map(|proof| source.verify_proof(proof, &proofs.statements))
+            .map(|proof| source.verify_proof(proof, &proofs.policy_statements))
             .collect::<Result<_, _>>()?;
         Ok(Self { key_source: source, transactions, pruned_events: proofs.pruned_events })
     }
@@ -139,7 +141,7 @@ impl CheckedProofs {
     }
 
     /// Returns whether every transaction has enough node signatures and prover attestations.
-    pub(super) fn are_complete(&self) -> bool {
+    pub(super) fn are_fully_attested(&self) -> bool {
         self.transactions
             .iter()
             .all(|it| it.verification.as_ref().is_ok_and(|proved| proved.provers.len() >= it.provers.required))
@@ -154,7 +156,7 @@ impl CheckedProofs {
         let (mut others, mut seen) = (Vec::new(), BTreeSet::new());
         for event in events {
             let is_own = match event.terms {
-                Some(terms) => Some(terms) == record.terms || !seen.insert(terms),
+                Some(terms) => Some(terms) == record.terms_id || !seen.insert(terms),
                 None => record.references.iter().any(|(party, reference, _)| event.has_reference(party, reference)),
             };
             others.extend(
@@ -165,14 +167,18 @@ impl CheckedProofs {
     }
 
     fn verification_command(&self, record: &SettlementRecord) -> String {
-        let is_in_proof = |kind: &EventKind| self.pruned_events.iter().all(|missed| missed.event != *kind);
+        let is_in_proof = |kind: &EventKind| self.pruned_events.iter().all(|missed| missed.event_kind != *kind);
         let reference = record.references.iter().find(|(.., kind)| is_in_proof(kind)).map(|(_, it, _)| it.as_str());
         // Normalise the reference, so that a command copied from the web UI contains no invisible characters.
         // `seriatim verify` also accepts the normalised form.
         let normalised_reference =
             reference.map(client::plain_text).filter(|it| !it.is_empty() && client::visible_text(it) == *it);
         let reference = normalised_reference.map(|it| format!(" --reference {}", shell_quote(&it))).unwrap_or_default();
-        format!("seriatim verify proof {}{reference} --strict {}", file_name(record), self.key_source.trust_flag())
+        format!(
+            "seriatim verify proof {}{reference} --strict {}",
+            file_name(record),
+            self.key_source.trust_file_cli_argument()
+        )
     }
 }
 
@@ -196,7 +202,7 @@ pub(super) fn render_section(record: &SettlementRecord, proofs: &Result<CheckedP
             h3 { "Transaction " (short_id(checked.proof.receipt.record.transaction)) }
             ul .checks {
                 @match &checked.verification {
-                    Ok(proved) => (render_checks(checked, proved)),
+                    Ok(proved) => (render_verification_results(checked, proved)),
                     Err(invalid) if has_too_few_signatures(invalid) => li .waiting {
                         (format_sentence(&invalid.to_string())) " If nodes or their keys have changed since, verify the \
                             proof offline with the keys that were in use at the time."
@@ -207,8 +213,8 @@ pub(super) fn render_section(record: &SettlementRecord, proofs: &Result<CheckedP
         }
         @if proofs.transactions.iter().all(|checked| checked.verification.as_ref().err().is_none_or(has_too_few_signatures)) {
             .actions {
-                a #download .button.primary[proofs.are_complete()] href={ (settlement_path(record)) "/proof" } download { "Download the proof" }
-                span .hint { @if proofs.are_complete() { "Anyone can verify this file offline." } @else { "So far, the file contains only the receipts." } }
+                a #download .button.primary[proofs.are_fully_attested()] href={ (settlement_path(record)) "/proof" } download { "Download the proof" }
+                span .hint { @if proofs.are_fully_attested() { "Anyone can verify this file offline." } @else { "So far, the file contains only the receipts." } }
             }
             @if let (others @ 1.., third_party_count) = proofs.count_disclosed_settlements(record) {
                 p #disclosed .hint[third_party_count == 0] .wrong[third_party_count > 0] {
@@ -231,7 +237,7 @@ const fn has_too_few_signatures(invalid: &InvalidProof) -> bool {
     matches!(invalid, InvalidProof::Receipt(ReceiptFault::TooFewSignatures { .. }))
 }
 
-fn render_checks(
+fn render_verification_results(
     CheckedTransaction { proof, trusted_node_count: nodes, provers, .. }: &CheckedTransaction,
     proved: &ProvedTransaction,
 ) -> Markup {
@@ -279,7 +285,7 @@ pub(super) async fn download(
         .event_reader()
         .settlement_history(&ui_request.visibility(), parse_field("position", &position)?)
         .await?;
-    let file = ui_request.desk.engine.proofs().proof_file(&events).await?;
+    let file = ui_request.desk.engine.proof_archiver().proof_file(&events).await?;
     let name = file_name(events.last().expect("there is an event"));
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),

@@ -10,7 +10,7 @@ use rest::{HttpFailure, QueryParameters, parse_field};
 
 use super::components::untrusted_text_markup;
 use super::form::{FilledForm, FormValues, autocomplete_lists};
-use super::instruct::{mode_switch, new_reference};
+use super::instruct::{new_reference, render_settlement_mode_switch};
 use super::layout::Screen;
 use super::queued::instruction_path;
 use super::request::{UiRequest, with_screen_timeout};
@@ -35,7 +35,7 @@ pub(super) const FORM_FIELDS: &[&str] = &[
     "hold",
 ];
 /// The actions that can be queued, each with its tab label and description.
-const ACTIONS: [(QueuedAction, &str, &str); 4] = [
+const ACTION_TABS: [(QueuedAction, &str, &str); 4] = [
     (
         QueuedAction::Trade,
         "Trade",
@@ -104,18 +104,18 @@ async fn show_review(ui_request: &UiRequest, values: &FormValues) -> Result<Resp
     let back_path = &format!("/instructions/new?{}", values.query_string());
     Ok(ReviewScreen {
         summary,
-        consequence,
+        reversibility_notice: consequence,
         button_label: button,
         action_path: "/instructions",
         back_path,
-        section: "/instructions",
+        navigation_section: "/instructions",
     }
     .respond(ui_request, values))
 }
 
 fn parse_request(values: &FormValues) -> Result<QueuedRequest, Problem> {
     let get_owned = |name| values.get(name).map(str::to_owned);
-    let action = ACTIONS.into_iter().find(|(action, ..)| values.get("action") == Some(action.name()));
+    let action = ACTION_TABS.into_iter().find(|(action, ..)| values.get("action") == Some(action.name()));
     let (action, ..) = action.ok_or_else(|| Problem::bad_request("action", "must be trade, swap, pay or issue"))?;
     let (party, reference) = (values.get_required("party")?.to_owned(), values.get_required("reference")?.to_owned());
     let deliver = values.amount_text("deliver", "deliver_asset");
@@ -176,17 +176,17 @@ pub(super) fn timing_fields(ui_request: &UiRequest, form: &FilledForm, is_trade:
 }
 
 fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
-    let selected = ACTIONS.into_iter().find(|(action, ..)| form.values.get("action") == Some(action.name()));
-    let ((action, _, description), party_options) = (selected.unwrap_or(ACTIONS[0]), party_options(ui_request));
+    let selected = ACTION_TABS.into_iter().find(|(action, ..)| form.values.get("action") == Some(action.name()));
+    let ((action, _, description), party_options) = (selected.unwrap_or(ACTION_TABS[0]), party_options(ui_request));
     let (is_issue, has_two_legs) =
         (action == QueuedAction::Issue, matches!(action, QueuedAction::Trade | QueuedAction::Swap));
     let inline_error_fields: Vec<&str> =
         FORM_FIELDS.iter().copied().filter(|name| !["action", "hold"].contains(name)).collect();
     let body = html! {
         form .card.narrow method="post" action="/instructions/review" {
-            .heading { h1 { "New settlement" } (mode_switch(true)) }
+            .heading { h1 { "New settlement" } (render_settlement_mode_switch(true)) }
             nav .tabs aria-label="Settlement type" {
-                @for (other, name, _) in ACTIONS {
+                @for (other, name, _) in ACTION_TABS {
                     a href={ "/instructions/new?action=" (other.name()) } aria-current=[(other == action).then_some("page")] { (name) }
                 }
             }
@@ -194,7 +194,7 @@ fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
             @if party_options.is_empty() {
                 p .empty { "The desk holds no key for any party that you can act for. " a href="/parties" { "Add a party" } " first." }
             } @else {
-                (form.general_error(&inline_error_fields))
+                (form.render_non_field_error(&inline_error_fields))
                 input type="hidden" name="action" value=(action.name());
                 .two {
                     (form.dropdown("party", if is_issue { "Issuer" } else { "Party" }, &party_options))

@@ -82,7 +82,7 @@ async fn render(ui_request: UiRequest, name: InstructionSelector) -> Result<Scre
             h2 { "History" }
             table .stacked.history {
                 thead { tr { th { "UTC" } th { "By" } th { "Action" } } }
-                tbody { @for step in &view.history { tr { td .hint { (render_timestamp(&step.time)) } td { (untrusted_text_markup(&step.by)) } td { (describe_step(step)) } } } }
+                tbody { @for step in &view.history { tr { td .hint { (render_timestamp(&step.time)) } td { (untrusted_text_markup(&step.by)) } td { (describe_history_step(step)) } } } }
             }
         }
     };
@@ -111,7 +111,7 @@ fn render_details(view: &QueuedView) -> Markup {
 }
 
 /// Describes one step of an instruction's history, expanding the JSON fields of an amendment.
-fn describe_step(step: &QueuedStep) -> Markup {
+fn describe_history_step(step: &QueuedStep) -> Markup {
     let fields = |json| serde_json::from_str::<serde_json::Map<_, _>>(json).ok();
     let Some((action, fields)) = step.what.split_once(": ").and_then(|(action, json)| Some((action, fields(json)?)))
     else {
@@ -207,7 +207,7 @@ pub(super) async fn action_buttons(ui_request: &UiRequest, view: &QueuedView, bu
             Hold => (QueuedChange::Hold, "hold", "Hold"),
             Cancel => (QueuedChange::Cancel, "cancel", "Cancel"),
             Amend => {
-                if would_change(ui_request, view, &QueuedChange::Amend(Box::default())).await.is_some() {
+                if would_change_instruction(ui_request, view, &QueuedChange::Amend(Box::default())).await.is_some() {
                     rendered_buttons.push(link("/instruction/amend", identifying_fields(view), "Amend"));
                 }
                 continue;
@@ -224,7 +224,7 @@ pub(super) async fn action_buttons(ui_request: &UiRequest, view: &QueuedView, bu
                 continue;
             }
         };
-        if would_change(ui_request, view, &change).await == Some(true) {
+        if would_change_instruction(ui_request, view, &change).await == Some(true) {
             rendered_buttons.push(html! {
                 button .primary[matches!(button, Approve | Release)] name="change" value=(value) aria-label=(aria_label(text)) { (text) "…" }
             });
@@ -241,7 +241,7 @@ pub(super) async fn action_buttons(ui_request: &UiRequest, view: &QueuedView, bu
 }
 
 /// Returns whether a change would have any effect, or `None` if it would be refused.
-async fn would_change(ui_request: &UiRequest, view: &QueuedView, change: &QueuedChange) -> Option<bool> {
+async fn would_change_instruction(ui_request: &UiRequest, view: &QueuedView, change: &QueuedChange) -> Option<bool> {
     let name = InstructionSelector {
         reference: view.reference.clone(),
         party: Some(view.party.clone()),

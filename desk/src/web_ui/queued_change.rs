@@ -61,7 +61,9 @@ pub(super) async fn submit(ui_request: UiRequest, values: FormValues) -> Result<
     let change_future = async {
         let (caller, (name, change)): (Arc<dyn Caller>, _) =
             (ui_request.principal.clone(), parse_change(&view, &values)?);
-        Box::pin(ui_request.desk.engine.instruction_service().change(&caller, name, change)).await.map_err(http_failure)
+        Box::pin(ui_request.desk.engine.instruction_service().change_instruction(&caller, name, change))
+            .await
+            .map_err(http_failure)
     };
     Ok(match change_future.await {
         Ok(view) => Redirect::to(&instruction_path(&view)).into_response(),
@@ -185,11 +187,11 @@ async fn show_review(ui_request: &UiRequest, view: &QueuedView, values: &FormVal
     let (consequence, back_path) = (&consequence, &back_path);
     Ok(ReviewScreen {
         summary,
-        consequence,
+        reversibility_notice: consequence,
         button_label: button,
         action_path: "/instruction",
         back_path,
-        section: "/instructions",
+        navigation_section: "/instructions",
     }
     .respond(ui_request, values))
 }
@@ -216,7 +218,7 @@ fn amendment_form(ui_request: &UiRequest, view: &QueuedView, form: &FilledForm) 
     let body = html! {
         form .card.narrow method="post" action="/instruction/review" {
             h1 { "Amend " (untrusted_text_markup(&view.reference)) }
-            (form.general_error(&amendable_fields(view).map(|(name, _)| name)))
+            (form.render_non_field_error(&amendable_fields(view).map(|(name, _)| name)))
             (render_near_matches(view, 1))
             @for (name, value) in queued::identifying_fields(view).with_field("change", "amend").with_field("version", &version).all_fields() {
                 input type="hidden" name=(name) value=(value);

@@ -1,7 +1,7 @@
 //! Lists of queued instructions: search results, and exceptions that need attention.
 
 use axum::response::Response;
-use desk_engine::{QueuedPage, QueuedSearch, QueuedState, QueuedView};
+use desk_engine::{QueuedInstructionSearch, QueuedPage, QueuedState, QueuedView};
 use futures::FutureExt;
 use maud::{Markup, html};
 use proto::Problem;
@@ -56,7 +56,7 @@ async fn search_instructions(ui_request: &UiRequest, query: &FormValues) -> Resu
         let unknown_state_error = || Problem::bad_request("state", "must be one of the listed states");
         QueuedState::ALL.into_iter().find(|state| state.name() == name).ok_or_else(unknown_state_error)
     };
-    let search = QueuedSearch {
+    let search = QueuedInstructionSearch {
         state: query.get("state").map(state).transpose()?,
         party: get_owned("party"),
         search: get_owned("search"),
@@ -67,7 +67,7 @@ async fn search_instructions(ui_request: &UiRequest, query: &FormValues) -> Resu
         before: query.get("before").map(|before| parse_field("before", before)).transpose()?,
         exception: query.get("exception").map(|text| parse_field("exception", text)).transpose()?,
         limit: Some(ROWS_PER_PAGE),
-        ..QueuedSearch::default()
+        ..QueuedInstructionSearch::default()
     };
     ui_request.desk.engine.instruction_service().list(&ui_request.visibility(), &search).await
 }
@@ -129,7 +129,7 @@ fn has_settled_normally(view: &QueuedView) -> bool {
 }
 
 /// Renders the instructions that need attention, each with its reason and available actions.
-pub(super) async fn render_exceptions(ui_request: &UiRequest, views: &[QueuedView]) -> Markup {
+pub(super) async fn render_instructions_needing_attention(ui_request: &UiRequest, views: &[QueuedView]) -> Markup {
     html! {
         ul .exceptions {
             @for view in views {

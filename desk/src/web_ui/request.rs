@@ -30,7 +30,7 @@ const SCREEN_PART_TIMEOUT: Duration = Duration::from_secs(2);
 const UPDATE_PAUSE_MIN: Duration = Duration::from_millis(500);
 /// The pause between screen updates, as a multiple of the last update's rendering time. The pause keeps open screens
 /// from slowing down the processing of instructions.
-const UPDATE_PAUSE_FACTOR: u32 = 4;
+const UPDATE_PAUSE_TO_RENDER_TIME_RATIO: u32 = 4;
 const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How long an update stream stays open before the browser has to reconnect.
 const STREAM_DURATION: Duration = Duration::from_secs(600);
@@ -43,7 +43,7 @@ pub(super) struct UiRequest {
     pub(super) principal: Arc<Principal>,
     /// The session's secret, or `None` if the request was authenticated with a bearer token.
     session_secret: Option<String>,
-    wants_updates: bool,
+    wants_update_stream: bool,
 }
 
 impl FromRequestParts<Arc<Desk>> for UiRequest {
@@ -54,7 +54,7 @@ impl FromRequestParts<Arc<Desk>> for UiRequest {
         desk.node_watch.refresh().await;
         let wants_updates = parts.headers.get(header::ACCEPT).is_some_and(|media| media == "text/event-stream");
         let session_secret = parts.extensions.get().map(|BrowserSession { session_secret, .. }| session_secret.clone());
-        Ok(Self { desk: Arc::clone(desk), principal, session_secret, wants_updates })
+        Ok(Self { desk: Arc::clone(desk), principal, session_secret, wants_update_stream: wants_updates })
     }
 }
 
@@ -77,7 +77,7 @@ impl UiRequest {
         self,
         render: impl Fn(Self) -> RenderFuture + Send + Sync + 'static,
     ) -> Result<Response, HttpFailure> {
-        if self.wants_updates {
+        if self.wants_update_stream {
             return Ok(self.stream_updates(Arc::new(render)));
         }
         Ok(self.respond(StatusCode::OK, &with_screen_timeout(render(self.clone())).await?))
@@ -100,7 +100,8 @@ impl UiRequest {
                     let started_at = Instant::now();
                     let screen = with_screen_timeout(render(ui_request.clone())).await;
                     let screen = screen.unwrap_or_else(|failure| layout::error_screen(&failure));
-                    pause = (started_at.elapsed() * UPDATE_PAUSE_FACTOR).clamp(UPDATE_PAUSE_MIN, UPDATE_PAUSE_MAX);
+                    pause = (started_at.elapsed() * UPDATE_PAUSE_TO_RENDER_TIME_RATIO)
+                        .clamp(UPDATE_PAUSE_MIN, UPDATE_PAUSE_MAX);
                     let markup = layout::main_element(&ui_request.desk, &ui_request.principal.token, &screen)
                         .into_string()
                         .replace('\r', "");

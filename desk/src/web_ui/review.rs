@@ -19,13 +19,13 @@ pub(super) struct ReviewScreen<'a> {
     /// A description of the action to confirm.
     pub(super) summary: Markup,
     /// Tells the user whether and how the action can be undone.
-    pub(super) consequence: &'a str,
+    pub(super) reversibility_notice: &'a str,
     pub(super) button_label: &'a str,
     /// The route that performs the action on confirmation.
     pub(super) action_path: &'a str,
     /// The URL of the original form, for the "Go back" link.
     pub(super) back_path: &'a str,
-    pub(super) section: &'static str,
+    pub(super) navigation_section: &'static str,
 }
 
 impl ReviewScreen<'_> {
@@ -37,13 +37,13 @@ impl ReviewScreen<'_> {
                 h1 { "Review and confirm" }
                 p .hint { "Nothing has happened yet." }
                 (self.summary)
-                p .consequence { (self.consequence) }
+                p .consequence { (self.reversibility_notice) }
                 @for (name, value) in values.all_fields() { input type="hidden" name=(name) value=(value); }
                 p .wrong role="alert" data-failure {}
                 .actions { button #confirm .primary { (self.button_label) } a #back href=(self.back_path) { "Go back" } }
             }
         };
-        ui_request.respond(StatusCode::OK, &Screen::new("Review", body).in_section(self.section))
+        ui_request.respond(StatusCode::OK, &Screen::new("Review", body).in_section(self.navigation_section))
     }
 }
 

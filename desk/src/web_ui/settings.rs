@@ -53,9 +53,9 @@ const FIELD_LABELS: [(&str, &str); FORM_FIELDS.len()] = [
     ("Holidays", "No queued instruction settles on these days. One per line, such as 2027-12-25."),
 ];
 /// Separates a party or asset name from its value, as in `alice = 25.00 USD`. Names cannot contain this character or
-/// `GROUP_SEPARATOR`.
+/// `NETTING_GROUP_MEMBER_SEPARATOR`.
 const VALUE_SEPARATOR: char = '=';
-const GROUP_SEPARATOR: char = ';';
+const NETTING_GROUP_MEMBER_SEPARATOR: char = ';';
 
 /// Shows the settings form. Query parameters override the current values, so that edits are preserved when the user
 /// returns from the confirmation screen.
@@ -90,13 +90,13 @@ pub(super) async fn submit(ui_request: UiRequest, values: FormValues) -> Result<
 }
 
 async fn current_settings(ui_request: &UiRequest) -> Result<[Vec<String>; FORM_FIELDS.len()], HttpFailure> {
-    Ok(settings_lines(
+    Ok(format_settings_as_lines(
         ui_request.desk.engine.instruction_service().settings(&ui_request.visibility()).await?,
     ))
 }
 
 async fn show_review(ui_request: &UiRequest, values: &FormValues) -> Result<Response, HttpFailure> {
-    let after = settings_lines(
+    let after = format_settings_as_lines(
         Box::pin(ui_request.desk.engine.instruction_service().change_settings(&parse_change(values)?, true)).await?,
     );
     let before = current_settings(ui_request).await?;
@@ -124,23 +124,28 @@ async fn show_review(ui_request: &UiRequest, values: &FormValues) -> Result<Resp
     let back_path = &format!("/settings?{}", values.query_string_with_empty_fields());
     let review = ReviewScreen {
         summary,
-        consequence,
+        reversibility_notice: consequence,
         button_label: "Save the settings",
         action_path: "/settings",
         back_path,
-        section: "/settings",
+        navigation_section: "/settings",
     };
     Ok(review.respond(ui_request, values))
 }
 
 /// Formats each setting as lines of text, in the order of [`FORM_FIELDS`].
-fn settings_lines(settings: DaySettings) -> [Vec<String>; FORM_FIELDS.len()] {
+fn format_settings_as_lines(settings: DaySettings) -> [Vec<String>; FORM_FIELDS.len()] {
     let tolerance = |CashTolerance { party, amount }| format!("{party} {VALUE_SEPARATOR} {amount}");
     [
         settings.time_zone.into_iter().collect(),
         settings.approval_above.unwrap_or_default(),
         settings.tolerances.into_iter().flatten().map(tolerance).collect(),
-        settings.netting_groups.into_iter().flatten().map(|group| group.join(&format!("{GROUP_SEPARATOR} "))).collect(),
+        settings
+            .netting_groups
+            .into_iter()
+            .flatten()
+            .map(|group| group.join(&format!("{NETTING_GROUP_MEMBER_SEPARATOR} ")))
+            .collect(),
         settings
             .netting_rates
             .into_iter()
@@ -179,7 +184,7 @@ fn parse_change(values: &FormValues) -> Result<DaySettings, Problem> {
         approval_above: lines("approval_above"),
         tolerances: lines("tolerances").map(|lines| lines.iter().map(tolerance).collect()).transpose()?,
         netting_groups: lines("netting_groups")
-            .map(|lines| lines.iter().map(|line| items(line, GROUP_SEPARATOR)).collect()),
+            .map(|lines| lines.iter().map(|line| items(line, NETTING_GROUP_MEMBER_SEPARATOR)).collect()),
     })
 }
 
@@ -187,7 +192,7 @@ fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
     let body = html! {
         form .card.narrow method="post" action="/settings/review" {
             h1 { "Settings" }
-            (form.general_error(FORM_FIELDS))
+            (form.render_non_field_error(FORM_FIELDS))
             @for (name, (title, hint)) in FORM_FIELDS.iter().zip(FIELD_LABELS) {
                 @if *name == "time_zone" { (form.text_field(name, title, hint, None)) } @else { (form.text_area(name, title, hint)) }
             }

@@ -36,7 +36,7 @@ pub(super) async fn review(
     values: FormValues,
 ) -> Result<Response, HttpFailure> {
     let path = format!("/settlements/{}", parse_field::<JournalCursor>("position", &position)?);
-    match show_review(&ui_request, &instruction_values(&values), &path, &path).await {
+    match show_review(&ui_request, &clear_reference_unless_accepting(&values), &path, &path).await {
         Ok(review) => Ok(review),
         Err(failure) => show_failure(ui_request, &position, values, failure).await,
     }
@@ -48,7 +48,7 @@ pub(super) async fn respond_to_proposal(
     PathParameter(position): PathParameter,
     values: FormValues,
 ) -> Result<Response, HttpFailure> {
-    match execute(&ui_request, &instruction_values(&values)).await {
+    match execute(&ui_request, &clear_reference_unless_accepting(&values)).await {
         Ok(done) => Ok(done),
         Err(failure) => show_failure(ui_request, &position, values, failure).await,
     }
@@ -56,7 +56,7 @@ pub(super) async fn respond_to_proposal(
 
 /// Converts the form that accepts, rejects or withdraws a proposal to an instruction's fields. The reference is cleared
 /// unless the action is `accept`, because only an acceptance uses it.
-fn instruction_values(values: &FormValues) -> FormValues {
+fn clear_reference_unless_accepting(values: &FormValues) -> FormValues {
     if values.get("action") == Some("accept") { values.clone() } else { values.with_field("reference", "") }
 }
 
@@ -89,8 +89,8 @@ async fn render(ui_request: UiRequest, position: JournalCursor, form: FilledForm
             section .card.summary { (legs_markup(desk, &decimals, &record.legs, LEGS_MAX)) (render_details(desk, record)) }
         }
         @if let Err(unknown) = record.check_outcome_known() { (unavailable_notice(&unknown)) }
-        (super::components::duplicate_warnings_markup(&desk.engine.presenter().warnings().for_settlement(record, None).await))
-        (form.general_error(&[]))
+        (super::components::duplicate_warnings_markup(&desk.engine.presenter().pruning_warnings().for_settlement(record, None).await))
+        (form.render_non_field_error(&[]))
         #answers data-live {
             @if record.status() == SettlementStatus::Open && ui_request.has_right(TokenRight::Settle) { (response_forms(&ui_request, record, &form.values)) }
         }
@@ -98,7 +98,7 @@ async fn render(ui_request: UiRequest, position: JournalCursor, form: FilledForm
         section #proof .card data-live { h2 { "Proof" } (super::proof::render_section(record, &proofs)) }
     };
     let is_proved =
-        proofs.as_ref().map_or_else(|problem| !super::proof::is_temporary(problem), CheckedProofs::are_complete);
+        proofs.as_ref().map_or_else(|problem| !super::proof::is_temporary(problem), CheckedProofs::are_fully_attested);
     Ok(Screen::new(title, body)
         .in_section("/blotter")
         .with_auto_updates(record.status() == SettlementStatus::Open || !is_proved))
@@ -113,7 +113,7 @@ fn render_details(desk: &Desk, record: &SettlementRecord) -> Markup {
             @if let Some(expiry) = record.allocations.iter().map(|(_, locked)| locked.expires_at).min() {
                 div { dt { "Open until" } dd { (time_markup(expiry, desk.engine.client().now())) " UTC" } }
             }
-            @if let Some(terms) = record.terms { div { dt { "Terms" } dd { (short_id(terms)) } } }
+            @if let Some(terms) = record.terms_id { div { dt { "Terms" } dd { (short_id(terms)) } } }
         }
     }
 }
@@ -130,7 +130,7 @@ fn response_forms(ui_request: &UiRequest, record: &SettlementRecord, values: &Fo
         @for (name, party) in parties {
             form .card.answer method="post" action={ (settlement_path(record)) "/review" } {
                 input type="hidden" name="party" value=(name);
-                input type="hidden" name="terms" value=[record.terms];
+                input type="hidden" name="terms" value=[record.terms_id];
                 @if has_locked(&party) {
                     p { (party_markup(desk, &party)) " has locked its funds and can withdraw the proposal." }
                     .actions { button name="action" value="withdraw" { "Withdraw as " (name) "…" } }

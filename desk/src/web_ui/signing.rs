@@ -32,13 +32,13 @@ pub(super) async fn request_instruction_signature(
     ui_request: &UiRequest,
     prepared: &PreparedInstruction,
 ) -> Result<Response, HttpFailure> {
-    let Some(merge) = prepared.merges.first() else {
+    let Some(merge) = prepared.merge_transactions.first() else {
         return request_signature(ui_request, &prepared.transaction).await;
     };
     let warning = format!(
         "This transaction does not settle your instruction. The party's positions must be merged first (merges \
          remaining: {}). Sign this merge, then enter the instruction again",
-        prepared.merges.len()
+        prepared.merge_transactions.len()
     );
     let warning = html! { div .problem.warning role="alert" { strong { "Merge required" } span { (warning) } } };
     signing_form(ui_request, merge, warning).await
@@ -46,7 +46,7 @@ pub(super) async fn request_instruction_signature(
 
 async fn signing_form(ui_request: &UiRequest, prepared: &Prepared, warnings: Markup) -> Result<Response, HttpFailure> {
     let (desk, body) = (&ui_request.desk, prepared.body());
-    let (message, policy) = desk.engine.signing().message_to_sign(prepared).await?;
+    let (message, policy) = desk.engine.external_signing().message_to_sign(prepared).await?;
     let message = hex::encode(message);
     let markup = html! {
         form #signing .card.narrow method="post" action="/submit" {

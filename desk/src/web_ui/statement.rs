@@ -59,7 +59,7 @@ pub(super) async fn download(
 
 fn parse_request(ui_request: &UiRequest, query: &FormValues) -> Result<StatementRequest, Problem> {
     let desk = &ui_request.desk;
-    let party = desk.engine.names().party("party", query.get_required("party")?)?;
+    let party = desk.engine.names().resolve_party("party", query.get_required("party")?)?;
     // Replace the space between the date and the time with `T`. Forms percent-encode `+`, so the space cannot be the
     // decoded sign of a UTC offset.
     let time_parameter =
@@ -90,7 +90,7 @@ async fn render(ui_request: UiRequest, mut query: FormValues) -> Result<Screen, 
         query = query
             .with_field("from", &end_date.unwrap_or_else(|| date_text(desk, desk.engine.instruction_service().now())));
     }
-    if let Ok(party) = desk.engine.names().party("party", query.get_required("party")?) {
+    if let Ok(party) = desk.engine.names().resolve_party("party", query.get_required("party")?) {
         ui_request.principal.token.check_may_see(&party)?;
     }
     let report = async {
@@ -122,7 +122,7 @@ async fn render(ui_request: UiRequest, mut query: FormValues) -> Result<Screen, 
             (form.text_field("to", "To", "Dates are inclusive. Defaults to now", None))
             button { "Show" }
         }
-        (form.general_error(QUERY_PARAMETERS))
+        (form.render_non_field_error(QUERY_PARAMETERS))
         @if let Some(report) = &report { (render_statement(desk, report, &query)) }
     };
     Ok(Screen::new("Statement", body).in_section("/statements"))
@@ -132,7 +132,7 @@ fn render_statement(desk: &Desk, report: &StatementReport, query: &FormValues) -
     let (statement, mut lines) = (&report.statement, report.movements_by_asset());
     let (head, signatures) = (&statement.head.head, statement.head.signatures.len());
     html! {
-        @for remark in report.remarks() { p .banner { (remark) } }
+        @for remark in report.explanatory_remarks() { p .banner { (remark) } }
         @if report.assets.is_empty() { section .card { p .empty { "The party had no balances or movements in this period." } } }
         @for asset in report.assets.iter().take(ASSETS_MAX) { (render_asset_account(desk, report, asset, &lines.remove(asset).unwrap_or_default())) }
         @if report.assets.len() > ASSETS_MAX {

@@ -13,7 +13,7 @@ use super::proof::CheckedProofs;
 use crate::desk::Desk;
 
 /// The maximum number of inputs, and separately of outputs, shown for a transaction.
-const POSITIONS_MAX: usize = 6;
+const SHOWN_INPUTS_OR_OUTPUTS_MAX: usize = 6;
 
 pub(super) async fn render_timeline(
     desk: &Desk,
@@ -28,9 +28,9 @@ pub(super) async fn render_timeline(
             @let [inputs, outputs] = render_inputs_and_outputs(desk, record, body).await?;
             .flow {
                 ul aria-label="Inputs" { @for input in &inputs { (input) } }
-                (connector_curves(inputs.len(), true))
+                (render_connector_curves(inputs.len(), true))
                 div class={ "event " (record.status().name()) } {
-                    strong { @if record.check_outcome_known().is_ok() { (event_name(record.event)) } @else { "Ended, and may have settled" } }
+                    strong { @if record.check_outcome_known().is_ok() { (event_name(record.event_kind)) } @else { "Ended, and may have settled" } }
                     @if record.is_from_ledger_state() { span { "before " (time_markup(record.time, now)) } } @else {
                         span { (time_markup(record.time, now)) " · " a href={ "/batches/" (record.batch) } { "batch " (record.batch) } }
                     }
@@ -39,7 +39,7 @@ pub(super) async fn render_timeline(
                         span .hint { "shared with " (pluralise(others, "other settlement", "other settlements")) "; only this settlement's amounts are shown" }
                     }
                 }
-                (connector_curves(outputs.len(), false))
+                (render_connector_curves(outputs.len(), false))
                 ul aria-label="Outputs" { @for output in &outputs { (output) } }
             }
         }
@@ -83,7 +83,7 @@ async fn render_inputs_and_outputs(
         Contract::Position(position) => {
             record.involves(&position.owner) && record.legs.iter().any(|leg| leg.asset == position.asset)
         }
-        Contract::Allocation(locked) => Some(locked.terms) == record.terms,
+        Contract::Allocation(locked) => Some(locked.terms) == record.terms_id,
         Contract::Grant(_) => false,
     };
     let mut inputs: Vec<Contract> =
@@ -96,7 +96,7 @@ async fn render_inputs_and_outputs(
         render_contracts(desk, inputs.iter().collect()).await?,
         render_contracts(desk, outputs.iter().collect()).await?,
     );
-    let no_inputs_label = if record.event == EventKind::Issued { "new supply" } else { "nothing" };
+    let no_inputs_label = if record.event_kind == EventKind::Issued { "new supply" } else { "nothing" };
     Ok([inputs.unwrap_or_else(|| note(no_inputs_label)), outputs.unwrap_or_else(|| note("nothing"))])
 }
 
@@ -116,7 +116,7 @@ fn settlement_inputs_and_outputs(
         locked.into_iter().map(|it| (position(it.return_to, it.asset, it.quantity), Contract::Allocation(it))).unzip()
     };
     let received_positions = record.legs.iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)).collect();
-    match record.event {
+    match record.event_kind {
         EventKind::Issued => [Vec::new(), received_positions],
         EventKind::Paid | EventKind::Settled => {
             let locked = allocations(inputs);
@@ -150,10 +150,10 @@ async fn render_contracts(desk: &Desk, contracts: Vec<&Contract>) -> Result<Opti
         sum.add(quantity);
         *count += 1;
     }
-    let assets = sums.keys().take(POSITIONS_MAX).map(|(.., asset)| *asset).collect();
+    let assets = sums.keys().take(SHOWN_INPUTS_OR_OUTPUTS_MAX).map(|(.., asset)| *asset).collect();
     let decimals = desk.engine.assets().decimals(assets).await?;
     let mut list_items = Vec::new();
-    for ((is_free, _, holder, asset), (sum, count)) in sums.iter().take(POSITIONS_MAX) {
+    for ((is_free, _, holder, asset), (sum, count)) in sums.iter().take(SHOWN_INPUTS_OR_OUTPUTS_MAX) {
         list_items.push(html! {
             li .locked[!is_free] {
                 span { (party_markup(desk, holder)) @if !is_free { ", locked" } @if *count > 1 { span .hint { " in " (count) " parts" } } }
@@ -168,7 +168,7 @@ async fn render_contracts(desk: &Desk, contracts: Vec<&Contract>) -> Result<Opti
 }
 
 /// Draws the timeline's curved lines that connect `count` input or output rows to their transaction's box.
-fn connector_curves(count: usize, is_inward: bool) -> Markup {
+fn render_connector_curves(count: usize, is_inward: bool) -> Markup {
     html! {
         svg .fan viewBox={ "0 0 10 " (2 * count) } preserveAspectRatio="none" aria-hidden="true" {
             @for row in 0..count {

@@ -1,7 +1,7 @@
 //! The Today screen, which shows the items that need attention and the day's totals.
 
 use axum::response::Response;
-use desk_engine::{DaySums, QueuedSearch, QueuedState, SettlementFilter, SettlementStatus, StateSum};
+use desk_engine::{DaySums, QueuedInstructionSearch, QueuedState, SettlementFilter, SettlementStatus, StateSum};
 use futures::FutureExt;
 use maud::{Markup, html};
 use proto::Problem;
@@ -97,7 +97,11 @@ async fn render(ui_request: UiRequest) -> Result<Screen, HttpFailure> {
 }
 
 async fn unexpected_settlements_card(ui_request: &UiRequest) -> Option<Markup> {
-    let search = QueuedSearch { exception: Some(true), limit: Some(ROWS_PER_LIST), ..QueuedSearch::default() };
+    let search = QueuedInstructionSearch {
+        exception: Some(true),
+        limit: Some(ROWS_PER_LIST),
+        ..QueuedInstructionSearch::default()
+    };
     let page =
         with_screen_part_timeout(ui_request.desk.engine.instruction_service().list(&ui_request.visibility(), &search))
             .await
@@ -106,7 +110,7 @@ async fn unexpected_settlements_card(ui_request: &UiRequest) -> Option<Markup> {
     Some(html! {
         section #exceptions .card {
             .heading { h2 { "Settled despite a hold, cancellation, amendment or missing approval" } a href="/instructions?exception=true" { "Show all" } }
-            (queued_list::render_exceptions(ui_request, &page.instructions).await)
+            (queued_list::render_instructions_needing_attention(ui_request, &page.instructions).await)
         }
     })
 }
@@ -117,7 +121,8 @@ fn instruction_count_in_state(day: &DaySums, state: QueuedState) -> u64 {
 
 async fn state_card(ui_request: &UiRequest, state: QueuedState, title: &str, count: u64) -> Result<Markup, Problem> {
     let limit = Some(usize::try_from(count).map_or(ROWS_PER_LIST, |count| count.min(ROWS_PER_LIST)));
-    let search = QueuedSearch { state: Some(state), limit, is_of_today: true, ..QueuedSearch::default() };
+    let search =
+        QueuedInstructionSearch { state: Some(state), limit, is_of_today: true, ..QueuedInstructionSearch::default() };
     let page = ui_request.desk.engine.instruction_service().list(&ui_request.visibility(), &search).await?;
     Ok(html! {
         section .card id=(state.name()) {
@@ -125,7 +130,7 @@ async fn state_card(ui_request: &UiRequest, state: QueuedState, title: &str, cou
                 h2 { (title) " " span class={ "badge " (state.name()) } { (number_markup(count)) } }
                 @if page.next.is_some() { a href={ "/instructions?state=" (state.name()) } aria-label={ "Show all: " (title) } { "Show all" } }
             }
-            (queued_list::render_exceptions(ui_request, &page.instructions).await)
+            (queued_list::render_instructions_needing_attention(ui_request, &page.instructions).await)
         }
     })
 }

@@ -45,9 +45,12 @@ pub(crate) async fn single_party_desk(ledger: &LocalLedger, directory: &Path, pa
     let (keys, file) = (directory.join(format!("{party}-keys")), format!("{party}.key"));
     std::fs::create_dir_all(&keys).unwrap();
     std::fs::copy(directory.join("keys").join(&file), keys.join(file)).unwrap();
-    TestDesk::open_with_options(ledger, DeskOptions { keys: Arc::new(KeyDirectory(keys)), ..options(directory, party) })
-        .await
-        .unwrap()
+    TestDesk::open_with_options(
+        ledger,
+        DeskOptions { key_service: Arc::new(KeyDirectory(keys)), ..options(directory, party) },
+    )
+    .await
+    .unwrap()
 }
 
 /// Builds one firm's trade file, in which each trade buys or sells one bond.

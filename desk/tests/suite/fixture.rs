@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
 use client::testkit::{LocalLedger, LocalNode};
-use desk::{Desk, DeskFault, DeskOptions, KeyDirectory, StrategyChoice};
+use desk::{ContentionStrategySettings, Desk, DeskFault, DeskOptions, KeyDirectory};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use tower::ServiceExt;
@@ -26,11 +26,14 @@ pub(crate) fn run_process<T>(work: impl Future<Output = T>) -> T {
 pub(crate) fn options(directory: &Path, name: &str) -> DeskOptions {
     DeskOptions {
         data_dir: directory.join(name),
-        keys: Arc::new(KeyDirectory(directory.join("keys"))),
+        key_service: Arc::new(KeyDirectory(directory.join("keys"))),
         address_book: directory.join("address-book.toml"),
         token_file: directory.join("admin.token"),
-        strategies: StrategyChoice { default_strategy: "shards:4:50".parse().unwrap(), by_asset: Vec::new() },
-        new_journal: false,
+        strategies: ContentionStrategySettings {
+            default_strategy: "shards:4:50".parse().unwrap(),
+            asset_overrides: Vec::new(),
+        },
+        should_rebuild_journal: false,
     }
 }
 
@@ -61,7 +64,7 @@ impl TestDesk {
         let desk = Desk::open(ledger.client_builder().node(node.clone()).connect().unwrap(), options)?;
         tokio::select! {
             fault = tokio::spawn(Arc::clone(&desk).run()) => return Err(fault.unwrap()),
-            () = desk.until_started() => {}
+            () = desk.wait_until_started() => {}
         }
         Ok(Self {
             router: desk.router(),

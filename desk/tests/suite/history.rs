@@ -89,7 +89,7 @@ async fn cursor_refusal(desk: &TestDesk, position: &str) -> Value {
 }
 
 pub(crate) fn options_with_new_journal(directory: &Path) -> DeskOptions {
-    DeskOptions { new_journal: true, ..options(directory, "first") }
+    DeskOptions { should_rebuild_journal: true, ..options(directory, "first") }
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_desk_resumes_on_a_pruned_ledger_unless_the_ledger_was_restored() {
         desk.assume_same_ledger();
         tokio::select! {
             fault = Arc::clone(&desk).run() => panic!("{fault}"),
-            () = desk.until_started() => {}
+            () = desk.wait_until_started() => {}
         }
     });
 }
@@ -160,7 +160,7 @@ fn the_outbox_is_not_resubmitted_to_another_incarnation() {
         crash_while_paying(&ledger, directory.path());
         ledger.set_incarnation([2; 16]);
         run_process(async {
-            let options = DeskOptions { new_journal: is_journal_new, ..options(directory.path(), "first") };
+            let options = DeskOptions { should_rebuild_journal: is_journal_new, ..options(directory.path(), "first") };
             let desk = TestDesk::open_with_options(&ledger, options).await.unwrap();
             assert_eq!(desk.get("settlements/crash").await["code"], 306);
             assert_eq!(desk.free_balances("alice").await, ["1000.00 USD"]);
@@ -353,7 +353,7 @@ fn a_stored_receipt_survives_pruning_and_a_missing_receipt_is_reported() {
         let desk = TestDesk::open_funded(&ledger, directory.path()).await;
         let paid = desk.settle(pay("P", "1 USD")).await;
         desk.settle(propose("T")).await;
-        desk.desk.store_final_proofs().await;
+        desk.desk.archive_proofs_before_shutdown().await;
         prune(&ledger, 2).await;
         assert_eq!(verified(desk.get("settlements/P/receipt").await), paid["transaction"]);
     });

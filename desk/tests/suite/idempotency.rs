@@ -116,7 +116,7 @@ fn a_desk_stops_on_a_ledger_that_is_missing_its_reported_settlements() {
     for _ in 0..2 {
         run_process(async {
             let refused = TestDesk::open_with_options(&other, options(directory.path(), "first")).await.err();
-            assert!(matches!(refused, Some(DeskFault::OtherLedger { .. })), "{refused:?}");
+            assert!(matches!(refused, Some(DeskFault::LedgerHistoryMismatch { .. })), "{refused:?}");
             let elsewhere = tempfile::tempdir().unwrap();
             let desk = TestDesk::open_funded(&other, elsewhere.path()).await;
             desk.settle(propose("T")).await;
@@ -126,7 +126,7 @@ fn a_desk_stops_on_a_ledger_that_is_missing_its_reported_settlements() {
     run_process(async {
         let desk = TestDesk::open_with_options(
             &other,
-            DeskOptions { new_journal: true, ..options(directory.path(), "first") },
+            DeskOptions { should_rebuild_journal: true, ..options(directory.path(), "first") },
         )
         .await
         .unwrap();

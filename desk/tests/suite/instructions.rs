@@ -134,7 +134,7 @@ fn payments_use_the_strategy_configured_for_their_asset() {
     run_process(async { TestDesk::open_funded(&ledger, directory.path()).await.settle(pay("first", "500 USD")).await });
     run_process(async {
         let mut options = options(directory.path(), "first");
-        options.strategies.by_asset = vec![("BOND".to_owned(), "serial".parse().unwrap())];
+        options.strategies.asset_overrides = vec![("BOND".to_owned(), "serial".parse().unwrap())];
         let desk = TestDesk::open_with_options(&ledger, options).await.unwrap();
         for (symbol, is_serial) in [("BOND", true), ("USD", false)] {
             let back = json!({ "party": "bob", "counterparty": "alice" });

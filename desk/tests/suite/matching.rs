@@ -27,8 +27,11 @@ pub(crate) fn sell(reference: &str, changes: Value) -> Value {
 /// Opens the named desk with a key directory and an address book that belong only to `party`.
 async fn single_party_desk(ledger: &LocalLedger, directory: &Path, party: &str, name: &str) -> TestDesk {
     let keys = Arc::new(KeyDirectory(directory.join(party).join("keys")));
-    let options =
-        DeskOptions { keys, address_book: directory.join(party).join("book.toml"), ..options(directory, name) };
+    let options = DeskOptions {
+        key_service: keys,
+        address_book: directory.join(party).join("book.toml"),
+        ..options(directory, name)
+    };
     TestDesk::open_with_options(ledger, options).await.unwrap()
 }
 

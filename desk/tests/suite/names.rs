@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::fixture::{TestDesk, options, pay, response_json, run_process, strings_at, with_desk, with_fields};
 
 const NAME_TAKEN: u16 = proto::problem::codes::NAME_TAKEN;
-const NO_KEY: u16 = proto::problem::codes::NO_KEY;
+const NO_KEY: u16 = proto::problem::codes::NO_SIGNING_KEY;
 
 async fn find_party(desk: &TestDesk, name: &str) -> Value {
     let all = desk.get("parties").await;
@@ -84,10 +84,12 @@ fn a_name_stays_bound_to_its_party_while_its_key_is_missing_or_replaced() {
         }
         for new_journal in [false, true] {
             run_process(async {
-                let desk =
-                    TestDesk::open_with_options(&ledger, DeskOptions { new_journal, ..options(directory, "first") })
-                        .await
-                        .unwrap();
+                let desk = TestDesk::open_with_options(
+                    &ledger,
+                    DeskOptions { should_rebuild_journal: new_journal, ..options(directory, "first") },
+                )
+                .await
+                .unwrap();
                 let alice = find_party(&desk, "alice").await;
                 assert!(
                     alice["address"] == address
@@ -132,10 +134,12 @@ fn a_missing_key_is_detected_in_a_directory_without_name_bindings() {
             other_key().save(&directory.join("keys/alice.key")).unwrap();
         }
         run_process(async {
-            let desk =
-                TestDesk::open_with_options(&ledger, DeskOptions { new_journal: true, ..options(directory, "first") })
-                    .await
-                    .unwrap();
+            let desk = TestDesk::open_with_options(
+                &ledger,
+                DeskOptions { should_rebuild_journal: true, ..options(directory, "first") },
+            )
+            .await
+            .unwrap();
             assert_eq!(strings_at(&desk.get("parties").await, "/name"), ["bob"]);
             assert_eq!(desk.post("parties", json!({ "name": "alice" })).await["code"], NAME_TAKEN);
             assert!(field_contains(&desk.post("parties", json!({ "name": "carol" })).await, "detail", &address));
@@ -154,7 +158,9 @@ fn a_name_gets_no_new_key_if_the_key_directory_is_wrong_or_its_key_file_is_renam
     run_process(async {
         let keys = Arc::new(KeyDirectory(directory.join("wrong")));
         let desk =
-            TestDesk::open_with_options(&ledger, DeskOptions { keys, ..options(directory, "first") }).await.unwrap();
+            TestDesk::open_with_options(&ledger, DeskOptions { key_service: keys, ..options(directory, "first") })
+                .await
+                .unwrap();
         assert!(field_contains(&desk.post("parties", json!({ "name": "bob" })).await, "detail", "--keys"));
     });
     fs::rename(directory.join("keys/alice.key"), directory.join("keys/carol.key")).unwrap();

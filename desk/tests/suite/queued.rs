@@ -274,7 +274,8 @@ fn a_settled_instruction_missing_from_a_new_ledger_is_put_on_hold() {
         assert_eq!(desk.queue(pay("P-1", "10 USD")).await["state"], "settled");
     });
     run_process(async {
-        let new_journal_options = desk::DeskOptions { new_journal: true, ..options(directory.path(), "first") };
+        let new_journal_options =
+            desk::DeskOptions { should_rebuild_journal: true, ..options(directory.path(), "first") };
         let desk = TestDesk::open_with_options(&LocalLedger::new("desk"), new_journal_options).await.unwrap();
         let undone = desk.get("instructions/P-1").await;
         assert_eq!((&undone["state"], undone.get("settlement")), (&json!("on_hold"), None));

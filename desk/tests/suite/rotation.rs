@@ -41,7 +41,7 @@ async fn rotate_key_on_ledger_only(ledger: &LocalLedger, directory: &Path, key_f
     let (founding, new) =
         (directory.join("keys/alice.key"), Key::from_seed(*blake3::hash(key_file.as_bytes()).as_bytes()));
     let mut file = PartyFile::open(&founding).unwrap();
-    file.marker_secret = Some(ledger.client().marker_secret(&Key::load(&founding).unwrap()).await.unwrap());
+    file.marker_secret = Some(ledger.client().derive_stop_marker_secret(&Key::load(&founding).unwrap()).await.unwrap());
     write_policy_key(&directory.join(key_file), &new).unwrap();
     let change = policy_status(ledger, file.party).await.set(Policy::single(new.public_key())).unwrap();
     let old = file.keys[0].open().unwrap();
@@ -187,7 +187,7 @@ fn archived_proofs_and_receipts_verify_after_later_rotations_and_pruning() {
         desk.settle(propose("T")).await;
         rotate_key(ledger, directory, "keys/second.key");
         desk.settle(accept("T")).await;
-        desk.desk.store_final_proofs().await;
+        desk.desk.archive_proofs_before_shutdown().await;
         ledger.prune_history();
         let keys = || FixedKeys::new(ledger.trusted());
         for reference in ["P", "T"] {
@@ -254,9 +254,12 @@ fn a_stored_policy_change_can_be_reapplied_after_a_ledger_restore() {
     });
     ledger.restore(&backup);
     run_process(async {
-        let desk = TestDesk::open_with_options(&ledger, DeskOptions { new_journal: true, ..options(root, "first") })
-            .await
-            .unwrap();
+        let desk = TestDesk::open_with_options(
+            &ledger,
+            DeskOptions { should_rebuild_journal: true, ..options(root, "first") },
+        )
+        .await
+        .unwrap();
         wait_until(async || party_warnings(&desk).await.contains("directory `policies`")).await;
         assert_eq!(desk.error_code(pay("P", "1 USD")).await, 418);
         sign_and_apply_policy_change(&ledger, PartyFile::load(&copy).unwrap().changes.remove(0), &[]).await;
@@ -291,8 +294,10 @@ fn party_files_and_their_keys_are_checked_at_startup_and_included_in_backups() {
     open(Some("keys")).unwrap();
     fs::rename(root.join("backup"), root.join("restored")).unwrap();
     run_process(async {
-        let options =
-            DeskOptions { keys: Arc::new(KeyDirectory(root.join("restored/keys"))), ..options(root, "restored") };
+        let options = DeskOptions {
+            key_service: Arc::new(KeyDirectory(root.join("restored/keys"))),
+            ..options(root, "restored")
+        };
         TestDesk::open_with_options(&ledger, options).await.unwrap().settle(pay("P", "1 USD")).await;
     });
 }
@@ -306,7 +311,7 @@ fn a_party_without_read_access_does_not_stall_others_and_catches_up_later() {
     drop(run_process(TestDesk::open_funded(&ledger, root)));
     run_process(async { TestDesk::open(&ledger, root, "other").await.settle(issue("MISSED", "alice", "1 USD")).await });
     let alice = Key::load(&root.join("keys/alice.key")).unwrap().party();
-    ledger.require_credentials(&[alice]);
+    ledger.require_read_credentials(&[alice]);
     run_process(async {
         let desk = TestDesk::open(&ledger, root, "first").await;
         let settled = desk.settle(issue("B", "bob", "1 BOND")).await;
@@ -321,7 +326,7 @@ fn a_party_without_read_access_does_not_stall_others_and_catches_up_later() {
         client.transaction(&id, Consistency::Local, false).await.unwrap();
         assert!(client.all_holdings(&alice).await.unwrap_err().message.contains("is blocked"));
 
-        ledger.require_credentials(&[]);
+        ledger.require_read_credentials(&[]);
         wait_until(async || party_warnings(&desk).await.is_empty()).await;
         assert!(desk.get("settlements").await.to_string().contains("MISSED"));
         desk.settle(pay("P", "1 USD")).await;
@@ -351,7 +356,7 @@ fn a_desk_starts_although_a_private_ledger_withholds_an_outcome() {
                 node.release_submissions();
             }
             let file = rotate_key_on_ledger_only(&ledger, root, "keys/new.key").await;
-            ledger.require_credentials(&[]);
+            ledger.require_read_credentials(&[]);
             ledger.clock().advance(Duration::from_secs(600));
             // Refuse all submissions, so that the desk cannot learn the outcome by resubmitting the transaction.
             node.plan(vec![Mishap::Refuse(Problem::new(ProblemKind::Forbidden, "retired keys")); 10_000]);
@@ -392,7 +397,7 @@ fn a_desk_starts_after_both_signers_of_a_stored_swap_have_rotated_on_a_private_l
             let change = policy_status(&ledger, old.party()).await.set(Policy::single(new.public_key())).unwrap();
             sign_and_apply_policy_change(&ledger, change, &[&old, &new]).await;
         }
-        ledger.require_credentials(&[]);
+        ledger.require_read_credentials(&[]);
         ledger.clock().advance(Duration::from_secs(600));
         let unknown = TestDesk::open(&ledger, root, "serial").await.get("settlements/CRASH").await.to_string();
         assert!(unknown.contains("Forbidden"), "{unknown}");
@@ -442,9 +447,12 @@ fn a_policy_rollback_is_reported_until_the_lost_change_is_discarded() {
             &[&old, &*new],
         )
         .await;
-        let desk = TestDesk::open_with_options(&ledger, DeskOptions { new_journal: true, ..options(root, "first") })
-            .await
-            .unwrap();
+        let desk = TestDesk::open_with_options(
+            &ledger,
+            DeskOptions { should_rebuild_journal: true, ..options(root, "first") },
+        )
+        .await
+        .unwrap();
         assert_eq!(desk.error_code(pay("P", "1 USD")).await, 418);
         wait_until(async || party_warnings(&desk).await.contains("discard-lost-changes")).await;
         file.changes.clear();

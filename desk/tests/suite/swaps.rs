@@ -1,7 +1,7 @@
 //! Tests of single-transaction swaps, in which the desk signs for both parties.
 
 use client::testkit::{LocalLedger, Mishap};
-use desk::{DeskOptions, StrategyChoice};
+use desk::{ContentionStrategySettings, DeskOptions};
 use serde_json::{Value, json};
 
 use crate::files::{blotter_csv, line_reports, line_results, single_party_desk};
@@ -229,7 +229,8 @@ fn every_strategy_settles_a_swap_or_reports_that_swaps_are_unsupported() {
     for strategy in ["serial", "batching:8", "per-position:8", "p99:4:8", "split"] {
         with_desk(async |_, ledger, directory| {
             let by_asset = vec![("BOND".to_owned(), strategy.parse().unwrap())];
-            let strategies = StrategyChoice { by_asset, ..options(directory, "").strategies };
+            let strategies =
+                ContentionStrategySettings { asset_overrides: by_asset, ..options(directory, "").strategies };
             let desk = TestDesk::open_with_options(ledger, DeskOptions { strategies, ..options(directory, "second") })
                 .await
                 .unwrap();

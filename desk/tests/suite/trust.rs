@@ -28,7 +28,7 @@ fn a_desk_checks_proofs_against_its_trust_file_and_stops_after_a_fork() {
         let mut plain = TestDesk::open_funded(&ledger, directory).await;
         let mut file = TrustFile::create(&path, Trust::fetch(&ledger.client(), None).await.unwrap()).unwrap();
         let (desk, running) = start_desk(&ledger, directory, "second", &path);
-        desk.until_started().await;
+        desk.wait_until_started().await;
         plain.switch_to(&desk);
         let paid = plain.settle(pay("P-1", "1 USD")).await;
         let (address, cookie) = (
@@ -54,7 +54,7 @@ fn a_desk_checks_proofs_against_its_trust_file_and_stops_after_a_fork() {
         for fault in [refusing.await.unwrap(), running.await.unwrap()] {
             assert!(fault.to_string().contains("does not trust its ledger: THE LEDGER HAS FORKED"), "{fault}");
         }
-        assert!(futures::FutureExt::now_or_never(at_fork.until_started()).is_none());
+        assert!(futures::FutureExt::now_or_never(at_fork.wait_until_started()).is_none());
         file.update(&ledger.client(), Acceptance::default()).await.unwrap_err();
     });
 }

@@ -17,18 +17,18 @@ use crate::number;
 const PARTY_CHOICES_MAX: usize = 20;
 
 /// A time zone that converts timestamps to business dates.
-pub trait BusinessZone: std::fmt::Debug + Send + Sync {
+pub trait BusinessTimeZone: std::fmt::Debug + Send + Sync {
     /// Returns the date in this time zone at the given Unix timestamp.
     fn day_at(&self, unix_millis: u64) -> CalendarDay;
 }
 
 /// The options and context for interpreting a trade file.
 #[derive(Debug, Clone)]
-pub struct ReadingOptions {
+pub struct TradeFileReadOptions {
     /// The current business date. Lines with a later settlement date are not yet due.
     pub today: CalendarDay,
     /// The time zone that determines business dates, or `None` for UTC.
-    pub zone: Option<Arc<dyn BusinessZone>>,
+    pub zone: Option<Arc<dyn BusinessTimeZone>>,
     /// The decimal mark, or `None` to infer it from the file.
     pub decimal_mark: Option<DecimalMark>,
     /// The order of day and month, or `None` to infer it from the file.
@@ -38,9 +38,9 @@ pub struct ReadingOptions {
     pub candidate_parties: Vec<String>,
     /// The options for reading this particular file, such as its column meanings. They take precedence over a saved
     /// mapping.
-    pub overrides: FileMapping,
+    pub mapping_overrides: FileMapping,
     /// The saved mapping (stored options for reading a trade file) that the caller selected by name.
-    pub mapping: Option<NamedMapping>,
+    pub selected_mapping: Option<NamedMapping>,
     /// All saved mappings (stored options for reading trade files). If `mapping` is `None`, the mapping saved for this
     /// file's header is used.
     pub saved_mappings: Vec<NamedMapping>,
@@ -49,10 +49,10 @@ pub struct ReadingOptions {
     /// Whether the lines will be queued instead of settled immediately. A queued row may be an amendment, and may have
     /// a priority and a last settlement day. A queued row instructs only its own party's side of a trade, unless it
     /// specifies both buyer and seller or is a swap.
-    pub is_queued: bool,
+    pub should_queue_lines: bool,
 }
 
-impl ReadingOptions {
+impl TradeFileReadOptions {
     /// Creates options that infer every convention from the file.
     #[must_use]
     pub fn new(today: CalendarDay, candidate_parties: Vec<String>) -> Self {
@@ -63,11 +63,11 @@ impl ReadingOptions {
             decimal_mark: None,
             date_order: None,
             candidate_parties,
-            overrides,
-            mapping: None,
+            mapping_overrides: overrides,
+            selected_mapping: None,
             saved_mappings: saved,
             name_resolver: None,
-            is_queued: false,
+            should_queue_lines: false,
         }
     }
 }
@@ -117,7 +117,7 @@ impl FromStr for DateOrder {
 /// A question for the user about an ambiguity in a trade file, with the location of its first occurrence. Setting an
 /// option resolves the ambiguity.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FileQuestion {
+pub struct AmbiguityQuestion {
     /// The one-based number of the line with the ambiguity.
     pub line: u64,
     /// The heading of the column with the ambiguity.
@@ -126,22 +126,22 @@ pub struct FileQuestion {
     pub value: String,
     /// A description of the ambiguity, or `None` if `summary` should generate one from the line, column and value.
     pub description: Option<String>,
-    /// The option that resolves the ambiguity: `party`, `mapping`, or one of [`FileMapping::OPTIONS`].
-    pub option: &'static str,
+    /// The option that resolves the ambiguity: `party`, `mapping`, or one of [`FileMapping::OPTION_NAMES`].
+    pub resolving_option_name: &'static str,
     /// The possible interpretations.
-    pub interpretations: Vec<Interpretation>,
+    pub interpretations: Vec<InterpretationChoice>,
 }
 
 /// One possible interpretation of an ambiguous part of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Interpretation {
+pub struct InterpretationChoice {
     /// The option value that selects this interpretation.
     pub option_value: String,
     /// The meaning of the file's value under this interpretation.
     pub meaning: String,
 }
 
-impl FileQuestion {
+impl AmbiguityQuestion {
     /// Creates a question from a description and `(option value, meaning)` pairs.
     pub(crate) fn with_description(
         line: u64,
@@ -151,14 +151,14 @@ impl FileQuestion {
     ) -> Self {
         let interpretations = interpretations
             .into_iter()
-            .map(|(option_value, meaning)| Interpretation { option_value, meaning })
+            .map(|(option_value, meaning)| InterpretationChoice { option_value, meaning })
             .collect();
         Self {
             line,
             column: String::new(),
             value: String::new(),
             description: Some(description),
-            option,
+            resolving_option_name: option,
             interpretations,
         }
     }
@@ -177,10 +177,10 @@ impl FileQuestion {
     }
 }
 
-impl fmt::Display for FileQuestion {
+impl fmt::Display for AmbiguityQuestion {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let format_interpretation =
-            |it: &Interpretation| format!("{} ({}={})", it.meaning, self.option, it.option_value);
+            |it: &InterpretationChoice| format!("{} ({}={})", it.meaning, self.resolving_option_name, it.option_value);
         write!(
             formatter,
             "{}: {}",
@@ -206,7 +206,9 @@ impl LocatedValue<'_> {
     /// Parses a positive number from a numeric spreadsheet cell.
     pub(crate) fn parse_exact_number(&self) -> Result<String, LineFault> {
         self.check_sign()?;
-        self.require_positive(number::normalise(self.text, '.').ok_or_else(|| self.fault("is not a number"))?)
+        self.require_positive(
+            number::normalise_separators(self.text, '.').ok_or_else(|| self.fault("is not a number"))?,
+        )
     }
 
     fn check_sign(&self) -> Result<(), LineFault> {
@@ -226,13 +228,13 @@ impl LocatedValue<'_> {
 struct ConventionEvidence {
     option_name: &'static str,
     option_values: [&'static str; 2],
-    configured_choice: Option<usize>,
-    /// Whether `configured_choice` comes from a saved mapping instead of the options supplied with this file.
+    configured_choice_index: Option<usize>,
+    /// Whether `configured_choice_index` comes from a saved mapping instead of the options supplied with this file.
     is_from_saved_mapping: bool,
     /// For each of the two conventions (such as decimal point and decimal comma), whether the file contains a value
     /// that is valid only under that convention.
-    has_supporting_value: [bool; 2],
-    first_ambiguity: Option<FileQuestion>,
+    has_evidence_by_choice: [bool; 2],
+    first_ambiguity: Option<AmbiguityQuestion>,
 }
 
 impl ConventionEvidence {
@@ -240,15 +242,15 @@ impl ConventionEvidence {
         Self {
             option_name: option,
             option_values,
-            configured_choice,
+            configured_choice_index: configured_choice,
             is_from_saved_mapping: false,
-            has_supporting_value: [false; 2],
+            has_evidence_by_choice: [false; 2],
             first_ambiguity: None,
         }
     }
 
-    fn effective_choice(&self) -> Option<usize> {
-        self.configured_choice.or(match self.has_supporting_value {
+    fn effective_choice_index(&self) -> Option<usize> {
+        self.configured_choice_index.or(match self.has_evidence_by_choice {
             [true, false] => Some(0),
             [false, true] => Some(1),
             [true, true] | [false, false] => None,
@@ -257,8 +259,8 @@ impl ConventionEvidence {
 
     fn record_evidence<T>(&mut self, interpretations: &[Option<T>; 2]) {
         match interpretations {
-            [Some(_), None] => self.has_supporting_value[0] = true,
-            [None, Some(_)] => self.has_supporting_value[1] = true,
+            [Some(_), None] => self.has_evidence_by_choice[0] = true,
+            [None, Some(_)] => self.has_evidence_by_choice[1] = true,
             [Some(_), Some(_)] | [None, None] => {}
         }
     }
@@ -276,20 +278,20 @@ impl ConventionEvidence {
             && one != other
             && self.first_ambiguity.is_none()
         {
-            let to_interpretation = |(option_value, it): (&str, &T)| Interpretation {
+            let to_interpretation = |(option_value, it): (&str, &T)| InterpretationChoice {
                 option_value: option_value.to_owned(),
                 meaning: meaning(it),
             };
-            self.first_ambiguity = Some(FileQuestion {
+            self.first_ambiguity = Some(AmbiguityQuestion {
                 line: value.line,
                 column: value.column.to_owned(),
                 value: value.text.to_owned(),
                 description: None,
-                option: self.option_name,
+                resolving_option_name: self.option_name,
                 interpretations: self.option_values.into_iter().zip([one, other]).map(to_interpretation).collect(),
             });
         }
-        let choice_index = self.effective_choice().unwrap_or(usize::from(interpretations[0].is_none()));
+        let choice_index = self.effective_choice_index().unwrap_or(usize::from(interpretations[0].is_none()));
         let contradiction =
             || value.fault(&format!("does not match {}={}", self.option_name, self.option_values[choice_index]));
         interpretations[choice_index].clone().ok_or_else(contradiction)
@@ -298,19 +300,19 @@ impl ConventionEvidence {
     /// Returns the interpretation that follows the file's convention. Returns all valid interpretations if the
     /// convention is unknown or the value does not follow it.
     fn possible_values<T: Clone>(&self, interpretations: &[Option<T>; 2]) -> Vec<T> {
-        let decided = self.effective_choice().and_then(|decided| interpretations[decided].clone());
+        let decided = self.effective_choice_index().and_then(|decided| interpretations[decided].clone());
         decided.map_or_else(|| interpretations.iter().flatten().cloned().collect(), |only| vec![only])
     }
 
-    fn unresolved_question(&self) -> Option<FileQuestion> {
+    fn unresolved_question(&self) -> Option<AmbiguityQuestion> {
         let question = self.first_ambiguity.clone()?;
-        match self.effective_choice() {
+        match self.effective_choice_index() {
             None => Some(question),
-            Some(saved) if self.is_from_saved_mapping && self.has_supporting_value[1 - saved] => {
+            Some(saved) if self.is_from_saved_mapping && self.has_evidence_by_choice[1 - saved] => {
                 let description = format!("{}, and other values contradict the saved mapping", question.summary());
                 let mut interpretations = question.interpretations;
                 interpretations.rotate_left(1 - saved);
-                Some(FileQuestion { description: Some(description), interpretations, ..question })
+                Some(AmbiguityQuestion { description: Some(description), interpretations, ..question })
             }
             Some(_) => None,
         }
@@ -319,24 +321,24 @@ impl ConventionEvidence {
 
 /// A file's decimal mark, date order and acting party, as configured or as inferred so far.
 #[derive(Debug, Clone)]
-pub(crate) struct Conventions {
+pub(crate) struct FileConventions {
     pub(crate) today: CalendarDay,
-    zone: Option<Arc<dyn BusinessZone>>,
-    pub(crate) is_queued: bool,
+    zone: Option<Arc<dyn BusinessTimeZone>>,
+    pub(crate) should_queue_lines: bool,
     decimal_mark: ConventionEvidence,
     date_order: ConventionEvidence,
     candidate_parties: Vec<String>,
     first_line_without_party: Option<u64>,
 }
 
-impl Conventions {
-    pub(crate) fn new(options: ReadingOptions) -> Self {
+impl FileConventions {
+    pub(crate) fn new(options: TradeFileReadOptions) -> Self {
         let mark = options.decimal_mark.map(|mark| usize::from(mark == DecimalMark::Comma));
         let order = options.date_order.map(|order| usize::from(order == DateOrder::MonthFirst));
         Self {
             today: options.today,
             zone: options.zone,
-            is_queued: options.is_queued,
+            should_queue_lines: options.should_queue_lines,
             decimal_mark: ConventionEvidence::new("decimal_mark", ["point", "comma"], mark),
             date_order: ConventionEvidence::new("date_order", ["dmy", "mdy"], order),
             candidate_parties: options.candidate_parties,
@@ -351,14 +353,14 @@ impl Conventions {
 
     /// Marks the decimal mark and date order as coming from a saved mapping, unless `overrides` sets them. A saved
     /// setting applies only if the file does not contradict it.
-    pub(crate) const fn mark_saved_conventions(&mut self, overrides: &FileMapping) {
+    pub(crate) const fn mark_inherited_from_saved_mapping(&mut self, overrides: &FileMapping) {
         self.decimal_mark.is_from_saved_mapping = overrides.decimal_mark.is_none();
         self.date_order.is_from_saved_mapping = overrides.date_order.is_none();
     }
 
     /// Records a number as evidence of the decimal mark, even if its value is not needed.
     pub(crate) fn observe_number(&mut self, text: &str) {
-        self.decimal_mark.record_evidence(&['.', ','].map(|mark| number::normalise(text, mark)));
+        self.decimal_mark.record_evidence(&['.', ','].map(|mark| number::normalise_separators(text, mark)));
     }
 
     /// Records a date as evidence of the date order, even if its value is not needed.
@@ -372,18 +374,20 @@ impl Conventions {
             return Err(value.fault(corruption));
         }
         value.check_sign()?;
-        let interpretations = ['.', ','].map(|mark| number::normalise(value.text.trim_start_matches('+'), mark));
+        let interpretations =
+            ['.', ','].map(|mark| number::normalise_separators(value.text.trim_start_matches('+'), mark));
         if interpretations == [None, None] {
             return Err(value.fault("is not a number"));
         }
         // Drop trailing zeros from the choices shown to the user, because `1.500` would itself be ambiguous.
-        let meaning = |number: &String| number::product(number, "1", 0).unwrap_or_else(|| number.clone());
+        let meaning =
+            |number: &String| number::multiply_and_scale_down(number, "1", 0).unwrap_or_else(|| number.clone());
         value.require_positive(self.decimal_mark.choose_interpretation(value, &interpretations, meaning)?)
     }
 
     /// Returns the numbers that `text` could mean, without affecting the inference of the decimal mark.
     pub(crate) fn possible_numbers(&self, text: &str) -> Vec<String> {
-        self.decimal_mark.possible_values(&['.', ','].map(|mark| number::normalise(text, mark)))
+        self.decimal_mark.possible_values(&['.', ','].map(|mark| number::normalise_separators(text, mark)))
     }
 
     /// Returns the dates that `text` could mean, without affecting the inference of the date order.
@@ -398,7 +402,7 @@ impl Conventions {
     }
 
     pub(crate) fn decimal_mark(&self) -> char {
-        if self.decimal_mark.effective_choice() == Some(1) { ',' } else { '.' }
+        if self.decimal_mark.effective_choice_index() == Some(1) { ',' } else { '.' }
     }
 
     pub(crate) fn sole_candidate_party(&self) -> Option<&str> {
@@ -408,7 +412,7 @@ impl Conventions {
     pub(crate) fn parse_date(&mut self, value: LocatedValue<'_>) -> Result<CalendarDay, LineFault> {
         let interpretations =
             date::parse_in_both_date_orders(value.text, self.today).map_err(|reason| value.fault(reason))?;
-        self.date_order.choose_interpretation(value, &interpretations, |day| day.long_format())
+        self.date_order.choose_interpretation(value, &interpretations, |day| day.format_with_month_name())
     }
 
     /// Returns the acting party for a line that does not name one.
@@ -417,15 +421,16 @@ impl Conventions {
         self.candidate_parties.first().cloned().ok_or_else(|| LineFault::new("party", "is missing"))
     }
 
-    pub(crate) fn unresolved_questions(&self) -> Vec<FileQuestion> {
-        let to_interpretation = |name: &String| Interpretation { option_value: name.clone(), meaning: name.clone() };
+    pub(crate) fn unresolved_questions(&self) -> Vec<AmbiguityQuestion> {
+        let to_interpretation =
+            |name: &String| InterpretationChoice { option_value: name.clone(), meaning: name.clone() };
         let party =
-            self.first_line_without_party.filter(|_| self.candidate_parties.len() > 1).map(|line| FileQuestion {
+            self.first_line_without_party.filter(|_| self.candidate_parties.len() > 1).map(|line| AmbiguityQuestion {
                 line,
                 column: "party".to_owned(),
                 value: String::new(),
                 description: None,
-                option: "party",
+                resolving_option_name: "party",
                 interpretations: self.candidate_parties.iter().take(PARTY_CHOICES_MAX).map(to_interpretation).collect(),
             });
         [self.decimal_mark.unresolved_question(), self.date_order.unresolved_question(), party]

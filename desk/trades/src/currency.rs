@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 /// Currency signs that are unique to one currency, with its ISO code.
-const UNIQUE_SIGNS: [(&str, &str); 26] = [
+const UNAMBIGUOUS_CURRENCY_SIGNS: [(&str, &str); 26] = [
     ("￡", "GBP"),
     ("￦", "KRW"),
     ("€", "EUR"),
@@ -33,7 +33,7 @@ const UNIQUE_SIGNS: [(&str, &str); 26] = [
     ("R$", "BRL"),
 ];
 /// Currency signs that several currencies share, each with the space-separated codes of those currencies.
-const SHARED_SIGNS: [(&str, &str); 7] = [
+const AMBIGUOUS_CURRENCY_SIGNS: [(&str, &str); 7] = [
     (
         "$",
         "USD USDC USDT CAD AUD NZD SGD HKD TWD BMD BSD BBD BZD BND FJD GYD JMD KYD LRD NAD SBD SRD TTD XCD MXN ARS CLP COP UYU",
@@ -60,7 +60,7 @@ const SUBUNIT_CODES: [(&str, &str); 10] = [
 ];
 /// Currency codes with their local names, in lower case and without dots. Unlike a sign, a local name may also be an
 /// asset's symbol.
-const LOCAL_NAMES: &str = "\
+const LOCAL_NAMES_BY_CURRENCY: &str = "\
     AED دإ dh dhs; ALL lek lekë; AMD ֏; ARS ar$; AUD dollars; AZN ₼; BAM km; BDT ৳ tk; BGN лв; BHD دب bd; BOB bs; BYN br; CAD can$ $ca dollars; \
     CHF fr sfr franken; CNH 元 rmb; CNY 元 rmb cn¥ yuan; CRC ₡; CZK kč; DKK kr dkr; DOP rd$; DZD دج; EGP جم e£; EUR euro euros; GBP pounds; \
     GEL ₾ ლ; GHS ₵ gh₵; GTQ q; HUF ft; IDR rp; ILS nis; INR rs ₨ रु; IQD دع; ISK kr; JMD j$; JOD دا jd; JPY 円 jp¥ yen; KES ksh; KRW 원; KWD دك kd; \
@@ -74,7 +74,7 @@ const LOCALES_BY_CURRENCY: &str = "\
 const WELL_KNOWN_CODES: &str =
     "USD EUR GBP JPY CHF CAD AUD NZD SEK NOK DKK PLN CZK HUF CNY CNH HKD SGD INR KRW BRL MXN ZAR ILS AED SAR";
 
-pub(crate) const fn is_sign(character: char) -> bool {
+pub(crate) const fn is_currency_sign(character: char) -> bool {
     matches!(
         character,
         '$' | '¢' | '£' | '¥' | '฿' | '৳' | '֏' | '﷼' | '￡' | '￥' | '￦' | '\u{20a0}'..='\u{20bf}'
@@ -83,11 +83,11 @@ pub(crate) const fn is_sign(character: char) -> bool {
 
 /// Returns the ISO code for an unambiguous currency sign, or `name` unchanged otherwise.
 pub(crate) fn code_for_sign(name: &str) -> &str {
-    UNIQUE_SIGNS.iter().find(|(sign, _)| *sign == name).map_or(name, |(_, code)| code)
+    UNAMBIGUOUS_CURRENCY_SIGNS.iter().find(|(sign, _)| *sign == name).map_or(name, |(_, code)| code)
 }
 
-pub(crate) fn is_shared_sign(name: &str) -> bool {
-    SHARED_SIGNS.iter().any(|(sign, _)| *sign == name)
+pub(crate) fn is_ambiguous_currency_sign(name: &str) -> bool {
+    AMBIGUOUS_CURRENCY_SIGNS.iter().any(|(sign, _)| *sign == name)
 }
 
 /// Returns the currency for a code that denotes hundredths, such as `GBP` for `GBX`.
@@ -97,15 +97,15 @@ pub(crate) fn code_for_subunit(name: &str) -> Option<&'static str> {
 
 /// Returns whether `name` is the code, unique sign or subunit code of a major currency, so that it can be recognised
 /// without context.
-pub(crate) fn is_well_known(name: &str) -> bool {
+pub(crate) fn is_well_known_currency(name: &str) -> bool {
     name.len() <= 4
         && (WELL_KNOWN_CODES.split(' ').any(|code| code == code_for_sign(name)) || code_for_subunit(name).is_some())
 }
 
 /// Returns whether the currency sign, local name or symbol `name` can refer to `asset`, as `$` can refer to `USD`.
-pub(crate) fn can_denote(name: &str, asset: &str) -> bool {
+pub(crate) fn can_refer_to_asset(name: &str, asset: &str) -> bool {
     let symbol = |name: &str| name.split('@').next().unwrap_or_default().to_ascii_uppercase();
-    match SHARED_SIGNS.iter().find(|(sign, _)| *sign == name) {
+    match AMBIGUOUS_CURRENCY_SIGNS.iter().find(|(sign, _)| *sign == name) {
         Some((_, codes)) => codes.split(' ').any(|code| code == symbol(asset)),
         None if name.contains('@') && asset.contains('@') => name.to_lowercase() == asset.to_lowercase(),
         None => {
@@ -118,7 +118,8 @@ pub(crate) fn can_denote(name: &str, asset: &str) -> bool {
 pub(crate) fn codes_for_local_name(name: &str) -> Vec<&'static str> {
     static CODES_BY_LOCAL_NAME: LazyLock<BTreeMap<&str, Vec<&str>>> = LazyLock::new(|| {
         let mut codes_by_name = BTreeMap::<_, Vec<_>>::new();
-        code_name_pairs(LOCAL_NAMES).for_each(|(code, name)| codes_by_name.entry(name).or_default().push(code));
+        code_name_pairs(LOCAL_NAMES_BY_CURRENCY)
+            .for_each(|(code, name)| codes_by_name.entry(name).or_default().push(code));
         codes_by_name
     });
     CODES_BY_LOCAL_NAME.get(name.replace('.', "").to_lowercase().as_str()).cloned().unwrap_or_default()
@@ -132,11 +133,11 @@ pub(crate) fn code_for_locale(locale: &str) -> Option<&'static str> {
 
 /// Returns whether `name` is a known currency code, currency sign or local currency name.
 pub(crate) fn is_currency(name: &str) -> bool {
-    is_well_known(name)
+    is_well_known_currency(name)
         || code_for_sign(name) != name
-        || is_shared_sign(name)
+        || is_ambiguous_currency_sign(name)
         || !codes_for_local_name(name).is_empty()
-        || code_name_pairs(LOCAL_NAMES).any(|(code, _)| code == name)
+        || code_name_pairs(LOCAL_NAMES_BY_CURRENCY).any(|(code, _)| code == name)
 }
 
 fn code_name_pairs(table: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {

@@ -38,7 +38,7 @@ impl CalendarDay {
     }
 
     /// Formats the date unambiguously, such as `3 April 2027`.
-    pub(crate) fn long_format(self) -> String {
+    pub(crate) fn format_with_month_name(self) -> String {
         let month = (1..).zip(MONTHS).find(|(number, _)| *number == self.0.month()).map_or("", |(_, (name, _))| name);
         format!("{} {month} {}", self.0.day(), self.0.year())
     }
@@ -108,14 +108,14 @@ pub(crate) fn parse_in_both_date_orders(
 }
 
 /// Parses an XML date or date-time. For a time with a zone, returns its UTC day and the instant in Unix milliseconds.
-pub(crate) fn parse_xml(text: &str) -> Option<(CalendarDay, Option<u64>)> {
+pub(crate) fn parse_xml_date_time(text: &str) -> Option<(CalendarDay, Option<u64>)> {
     let (date, rest) = text.split_at_checked("2027-04-03".len())?;
     let day = date.parse().ok().filter(|day: &NaiveDate| day.year() >= 1970).map(CalendarDay)?;
     let instant = |text: &str| u64::try_from(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis()).ok();
     // Convert `24:00:00`, which XML allows for the end of a day, to midnight of the next day.
     let end_of_day = rest.strip_prefix("T24:00:00").zip(day.0.succ_opt());
     if let Some((zone, next)) = end_of_day {
-        return parse_xml(&format!("{next}T00:00:00{zone}"));
+        return parse_xml_date_time(&format!("{next}T00:00:00{zone}"));
     }
     if let Some(instant) = instant(text) {
         return Some((CalendarDay::from_unix_millis(instant), Some(instant)));
@@ -126,7 +126,7 @@ pub(crate) fn parse_xml(text: &str) -> Option<(CalendarDay, Option<u64>)> {
 }
 
 /// Converts a spreadsheet's date serial number to a day.
-pub(crate) fn from_serial(days: u64) -> Option<CalendarDay> {
+pub(crate) fn from_spreadsheet_serial(days: u64) -> Option<CalendarDay> {
     NaiveDate::from_ymd_opt(1899, 12, 30)?.checked_add_days(chrono::Days::new(days)).map(CalendarDay)
 }
 

@@ -2,7 +2,7 @@
 //! format. Also writes statements.
 //!
 //! ```text
-//! bytes ─► review: encoding, layout, conventions ─► questions, or a FileReview ─► lines ─► (the caller settles) ─► response
+//! bytes ─► review: encoding, layout, conventions ─► questions, or a ReviewedTradeFile ─► lines ─► (the caller settles) ─► response
 //! ```
 //! Invariants:
 //! 1. No line is returned before the whole file has been read once. A corrupt or ambiguous file yields no lines.
@@ -33,22 +33,24 @@ mod xlsx_writer;
 mod statement;
 mod fault;
 
-pub use conventions::{BusinessZone, DateOrder, DecimalMark, FileQuestion, Interpretation, ReadingOptions};
+pub use conventions::{
+    AmbiguityQuestion, BusinessTimeZone, DateOrder, DecimalMark, InterpretationChoice, TradeFileReadOptions,
+};
 pub use csv_writer::{CsvCell, CsvWriter};
 pub use currency::is_currency_code;
 pub use date::CalendarDay;
 pub use fault::{LineFault, UnreadableFile};
 pub use iso::TooManyDigits;
 pub use line::{
-    AdditionalName, CancellationTarget, DueStatus, FileLine, IsoMessageDetails, LineOperation, NameRole,
-    ParsedInstruction, ParsedTrade, QueuedTerms, TextAmount, TradeScope,
+    AdditionalIdentifier, CancellationTarget, DueStatus, FileLine, IdentifierRole, InstructedSides, IsoMessageDetails,
+    LineOperation, ParsedInstruction, ParsedTrade, QueueingOptions, TextAmount,
 };
-pub use mapping::{FileMapping, HiddenRows, InterpretationReport, NameResolver, NamedMapping, NumericValueSource};
+pub use mapping::{FieldMappingReport, FileMapping, HiddenRowPolicy, NameResolver, NamedMapping, NumericValueSource};
 pub use outcome::{
     LineOutcome, LineStatus, QueuedOutcome, QueuedStatus, SettledAmounts, TradeDifference, UnsettledReason,
 };
 pub use response::ResponseWriter;
-pub use review::{FileLines, FileQuestions, FileReview, ReviewFault, review};
+pub use review::{AmbiguityQuestions, FileLines, ReviewFault, ReviewedTradeFile, review_trade_file};
 pub use statement::{
     FormattedAccount, FormattedBalance, FormattedLedgerHead, FormattedMovement, FormattedStatement, StatementPage,
 };

@@ -9,7 +9,7 @@ use crate::fault::LineFault;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileLine {
     /// The line number at which the row or message begins, starting at 1.
-    pub number: u64,
+    pub line_number: u64,
     /// The reference under which the line settles.
     pub reference: Option<String>,
     /// Other references that earlier Seriatim releases would have parsed from this line. The line may already have
@@ -22,18 +22,18 @@ pub struct FileLine {
     /// The additional identifiers of an ISO 20022 message. `None` for a table row.
     pub iso_details: Option<IsoMessageDetails>,
     /// The dates, priority and amendment flag, which apply only if the line is queued instead of settled immediately.
-    pub queued_terms: QueuedTerms,
+    pub queueing_options: QueueingOptions,
 }
 
 /// The settlement terms that apply only if a line is queued instead of settled immediately.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct QueuedTerms {
+pub struct QueueingOptions {
     /// The settlement date, even if it is today or in the past.
     pub settlement_date: Option<CalendarDay>,
     /// The settlement time in milliseconds since the Unix epoch, if the settlement date has a time and a time zone.
     pub due_at_ms: Option<u64>,
     /// The last day on which the line may settle.
-    pub last_day: Option<CalendarDay>,
+    pub last_settlement_day: Option<CalendarDay>,
     /// The funding priority, from 1 (funded first) to 9.
     pub priority: Option<u8>,
     /// Whether the line replaces the earlier instruction with the same reference.
@@ -47,14 +47,14 @@ pub struct IsoMessageDetails {
     /// trade instead.
     pub instruction_id: String,
     /// Whether the message has a common id for the trade. If not, the line's reference is the instruction's id.
-    pub has_common_id: bool,
+    pub has_common_trade_id: bool,
     /// The settlement date, on which both sides have to agree.
     pub settlement_date: Option<CalendarDay>,
     /// Whether the quantity is a face amount. Both sides of the trade must agree on this.
     pub is_face_amount: bool,
     /// Further identifiers in the message, such as account ids. They must refer to the same parties and security as the
     /// main identifiers.
-    pub additional_names: Vec<AdditionalName>,
+    pub additional_identifiers: Vec<AdditionalIdentifier>,
     /// The id of the instructing party's safekeeping account or wallet.
     pub account: Option<String>,
     /// The instruction to cancel. Present for every cancellation message, even an invalid one.
@@ -77,21 +77,21 @@ pub struct CancellationTarget {
 /// A further identifier for a party or security in an ISO 20022 message, such as an account id. The caller uses the
 /// address book to check that it agrees with the main identifier.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AdditionalName {
+pub struct AdditionalIdentifier {
     /// The path of the element that contains the name.
-    pub field: String,
+    pub element_path: String,
     /// The name as written in the element.
     pub name: String,
     /// The party or security that the name must identify.
-    pub role: NameRole,
+    pub role: IdentifierRole,
     /// Whether the name must be in the address book. This is required for wallets and cash parties, where an unknown
     /// name could mean that the funds are meant for someone else.
-    pub must_be_known: bool,
+    pub must_be_in_address_book: bool,
 }
 
 /// Whether a name in a message refers to the instructing party, the counterparty or the security.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NameRole {
+pub enum IdentifierRole {
     /// The instructing party.
     Party,
     /// The other party.
@@ -130,7 +130,7 @@ pub enum LineOperation {
         /// The party that delivers.
         counterparty: String,
         /// The asset and quantity to be received.
-        receive: TextAmount,
+        amount_to_receive: TextAmount,
     },
     /// The line only identifies an instruction to cancel.
     Cancellation {
@@ -149,15 +149,15 @@ pub struct ParsedInstruction {
     /// The other party.
     pub counterparty: Option<String>,
     /// The amount that the party delivers.
-    pub deliver: Option<TextAmount>,
+    pub amount_to_deliver: Option<TextAmount>,
     /// The amount that the party receives.
-    pub receive: Option<TextAmount>,
+    pub amount_to_receive: Option<TextAmount>,
     /// How long a proposal stays open.
     pub expires_in: Option<String>,
     /// The counterparty's reference, if it differs from the party's.
     pub counterparty_reference: Option<String>,
     /// The terms id of the proposal to accept, reject or withdraw.
-    pub terms: Option<String>,
+    pub terms_id: Option<String>,
 }
 
 /// A swap from the perspective of one party. If the file names a buyer and a seller, `party` is the seller.
@@ -168,20 +168,20 @@ pub struct ParsedTrade {
     /// The other party to the trade.
     pub counterparty: String,
     /// The amount that the party delivers.
-    pub deliver: TextAmount,
+    pub amount_to_deliver: TextAmount,
     /// The amount that the party receives.
-    pub receive: TextAmount,
+    pub amount_to_receive: TextAmount,
     /// How long a proposal stays open.
     pub expires_in: Option<String>,
     /// The counterparty's reference, if it differs from the party's.
     pub counterparty_reference: Option<String>,
     /// Which sides of the trade the line instructs.
-    pub scope: TradeScope,
+    pub instructed_sides: InstructedSides,
 }
 
 /// Which sides of a trade a line instructs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TradeScope {
+pub enum InstructedSides {
     /// The line instructs each side that the caller is authorised to act for.
     BothSides,
     /// The line instructs only its party's side. The counterparty sends a separate line.

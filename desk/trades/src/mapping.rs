@@ -6,7 +6,7 @@ use std::fmt::{self, Debug};
 
 use crate::conventions::{DateOrder, DecimalMark};
 use crate::fault::quoted;
-use crate::table::{ColumnMeaning, header_keys, normalised_key};
+use crate::table::{ColumnMeaning, normalised_headings, normalised_key};
 
 /// Resolves the party and asset names in a file. The caller provides the implementation.
 pub trait NameResolver: Debug + Send + Sync {
@@ -22,7 +22,7 @@ pub trait NameResolver: Debug + Send + Sync {
 pub struct FileMapping {
     /// The meaning of each column, by heading. A column with an empty or repeated heading is named by its number, as in
     /// `column_4`.
-    pub columns: BTreeMap<String, ColumnMeaning>,
+    pub meaning_by_heading: BTreeMap<String, ColumnMeaning>,
     /// The decimal separator.
     pub decimal_mark: Option<DecimalMark>,
     /// Whether the day or the month comes first in a date.
@@ -30,16 +30,16 @@ pub struct FileMapping {
     /// The name of the workbook sheet to read.
     pub sheet: Option<String>,
     /// Whether a sheet's hidden rows are read or skipped.
-    pub hidden_rows: Option<HiddenRows>,
+    pub hidden_rows: Option<HiddenRowPolicy>,
     /// Which value to use if a cell's displayed number differs from its stored number.
-    pub number_cells: Option<NumericValueSource>,
+    pub numeric_value_source: Option<NumericValueSource>,
     /// Whether titles and remarks between the rows are ignored regardless of their content.
-    pub ignores_titles: bool,
+    pub ignores_title_rows: bool,
 }
 
 /// How to treat rows that are hidden or filtered out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HiddenRows {
+pub enum HiddenRowPolicy {
     /// Hidden rows are read as lines, as in a CSV export of the sheet.
     Read,
     /// Hidden rows are skipped, and omitted from the response file.
@@ -71,7 +71,7 @@ impl NamedMapping {
     /// Whether this mapping and `other` were saved for the same header.
     #[must_use]
     pub fn has_same_header(&self, other: &Self) -> bool {
-        !self.header.is_empty() && header_keys(&self.header) == header_keys(&other.header)
+        !self.header.is_empty() && normalised_headings(&self.header) == normalised_headings(&other.header)
     }
 }
 
@@ -79,7 +79,7 @@ impl FileMapping {
     /// The maximum number of headings in one mapping.
     pub const COLUMNS_MAX: usize = 1_024;
     /// The options that [`Self::set_option`] accepts.
-    pub const OPTIONS: [&str; 7] =
+    pub const OPTION_NAMES: [&str; 7] =
         ["columns", "decimal_mark", "date_order", "sheet", "hidden_rows", "number_cells", "titles"];
 
     /// Sets an option from its text form. The value of `columns` is a list such as `Account:party,Fee:ignore`.
@@ -100,13 +100,13 @@ impl FileMapping {
             ("decimal_mark", mark) => self.decimal_mark = Some(mark.parse()?),
             ("date_order", order) => self.date_order = Some(order.parse()?),
             ("sheet", _) => self.sheet = Some(value.to_owned()),
-            ("hidden_rows", "read") => self.hidden_rows = Some(HiddenRows::Read),
-            ("hidden_rows", "skip") => self.hidden_rows = Some(HiddenRows::Skip),
+            ("hidden_rows", "read") => self.hidden_rows = Some(HiddenRowPolicy::Read),
+            ("hidden_rows", "skip") => self.hidden_rows = Some(HiddenRowPolicy::Skip),
             ("hidden_rows", _) => return Err("must be `read` or `skip`".to_owned()),
-            ("number_cells", "stored") => self.number_cells = Some(NumericValueSource::Stored),
-            ("number_cells", "shown") => self.number_cells = Some(NumericValueSource::Shown),
+            ("number_cells", "stored") => self.numeric_value_source = Some(NumericValueSource::Stored),
+            ("number_cells", "shown") => self.numeric_value_source = Some(NumericValueSource::Shown),
             ("number_cells", _) => return Err("must be `stored` or `shown`".to_owned()),
-            ("titles", "ignore") => self.ignores_titles = true,
+            ("titles", "ignore") => self.ignores_title_rows = true,
             ("titles", _) => return Err("must be `ignore`".to_owned()),
             _ => return Err("is not a mapping option".to_owned()),
         }
@@ -126,7 +126,7 @@ impl FileMapping {
             ));
         }
         self.replace_columns(columns.iter().copied());
-        if self.columns.len() > Self::COLUMNS_MAX {
+        if self.meaning_by_heading.len() > Self::COLUMNS_MAX {
             return Err(format!("has more than {} headings", Self::COLUMNS_MAX));
         }
         Ok(())
@@ -135,23 +135,23 @@ impl FileMapping {
     fn replace_columns<'a>(&mut self, columns: impl Iterator<Item = (&'a str, ColumnMeaning)>) {
         let by_key: BTreeMap<_, _> =
             columns.map(|(heading, meaning)| (normalised_key(heading), (heading.trim().to_owned(), meaning))).collect();
-        self.columns.retain(|known, _| !by_key.contains_key(&normalised_key(known)));
-        self.columns.extend(by_key.into_values());
+        self.meaning_by_heading.retain(|known, _| !by_key.contains_key(&normalised_key(known)));
+        self.meaning_by_heading.extend(by_key.into_values());
     }
 
     /// Returns this mapping with every missing setting taken from `base`.
     #[must_use]
     pub fn with_fallback(&self, base: &Self) -> Self {
         let mut merged = Self {
-            columns: base.columns.clone(),
+            meaning_by_heading: base.meaning_by_heading.clone(),
             decimal_mark: self.decimal_mark.or(base.decimal_mark),
             date_order: self.date_order.or(base.date_order),
             sheet: self.sheet.clone().or_else(|| base.sheet.clone()),
             hidden_rows: self.hidden_rows.or(base.hidden_rows),
-            number_cells: self.number_cells.or(base.number_cells),
-            ignores_titles: self.ignores_titles || base.ignores_titles,
+            numeric_value_source: self.numeric_value_source.or(base.numeric_value_source),
+            ignores_title_rows: self.ignores_title_rows || base.ignores_title_rows,
         };
-        merged.replace_columns(self.columns.iter().map(|(heading, meaning)| (heading.as_str(), *meaning)));
+        merged.replace_columns(self.meaning_by_heading.iter().map(|(heading, meaning)| (heading.as_str(), *meaning)));
         merged
     }
 
@@ -162,11 +162,11 @@ impl FileMapping {
             "decimal_mark" => self.decimal_mark.map(|it| if it == DecimalMark::Point { "point" } else { "comma" }),
             "date_order" => self.date_order.map(|it| if it == DateOrder::DayFirst { "dmy" } else { "mdy" }),
             "sheet" => self.sheet.as_deref(),
-            "hidden_rows" => self.hidden_rows.map(|it| if it == HiddenRows::Read { "read" } else { "skip" }),
+            "hidden_rows" => self.hidden_rows.map(|it| if it == HiddenRowPolicy::Read { "read" } else { "skip" }),
             "number_cells" => {
-                self.number_cells.map(|it| if it == NumericValueSource::Stored { "stored" } else { "shown" })
+                self.numeric_value_source.map(|it| if it == NumericValueSource::Stored { "stored" } else { "shown" })
             }
-            "titles" => self.ignores_titles.then_some("ignore"),
+            "titles" => self.ignores_title_rows.then_some("ignore"),
             _ => None,
         }
     }
@@ -174,14 +174,14 @@ impl FileMapping {
 
 /// A report of which table columns or message elements of a file were read, and with what meaning.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct InterpretationReport {
+pub struct FieldMappingReport {
     /// The headings that were read, each with its meaning.
-    pub used_fields: Vec<(String, &'static str)>,
+    pub used_fields_with_meanings: Vec<(String, &'static str)>,
     /// The headings that were not read.
     pub ignored_fields: Vec<String>,
     /// Whether the report lists ISO 20022 XML elements instead of table columns. Each ignored element is listed with
     /// the reason for ignoring it.
-    pub lists_xml_elements: bool,
+    pub is_for_xml_file: bool,
     /// The name of the saved mapping that was used.
     pub mapping_name: Option<String>,
     /// The sheet of a workbook that was read.
@@ -194,12 +194,12 @@ pub struct InterpretationReport {
 }
 
 /// Formats the report as one line without adding commas or semicolons, so that it needs no quoting in CSV.
-impl fmt::Display for InterpretationReport {
+impl fmt::Display for FieldMappingReport {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let read: Vec<String> =
-            self.used_fields.iter().map(|(heading, meaning)| format!("{heading} as {meaning}")).collect();
+            self.used_fields_with_meanings.iter().map(|(heading, meaning)| format!("{heading} as {meaning}")).collect();
         let not_read = if self.ignored_fields.is_empty() { "none".to_owned() } else { self.ignored_fields.join(" | ") };
-        let parts = if self.lists_xml_elements { "Elements" } else { "Columns" };
+        let parts = if self.is_for_xml_file { "Elements" } else { "Columns" };
         write!(formatter, "{parts} read: {}. Not read: {not_read}.", read.join(" | "))?;
         let unread_sheets = Some(self.sheets_not_read.join(" | ")).filter(|names| !names.is_empty());
         for (label, name) in

@@ -7,7 +7,7 @@ const GROUP_SEPARATORS: [char; 7] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\''
 
 /// Rewrites a number with a decimal point and without group separators. Returns `None` if it is not well-formed with
 /// `mark` as the decimal mark.
-pub(crate) fn normalise(text: &str, mark: char) -> Option<String> {
+pub(crate) fn normalise_separators(text: &str, mark: char) -> Option<String> {
     let (integer_part, fraction) =
         text.split_once(mark).map_or((text, None), |(integer_part, rest)| (integer_part, Some(rest)));
     let integer_part =
@@ -83,7 +83,7 @@ pub(crate) fn split_unit(text: &str) -> (&str, Option<&str>) {
     if let Some((number, asset)) = split_amount_with_issuer(text).or_else(split_at_bracket) {
         return (number.trim(), Some(asset.trim()));
     }
-    let is_sign = |sign: char| currency::is_sign(sign) || sign == '%';
+    let is_sign = |sign: char| currency::is_currency_sign(sign) || sign == '%';
     let is_word = |word: &str| word.chars().any(|character| character.is_alphabetic() || is_sign(character));
     let is_unit = |word: &str| is_word(word) && describe_corruption(word).is_none();
     if let Some((number, unit)) = text.rsplit_once(char::is_whitespace)
@@ -113,7 +113,7 @@ pub(crate) fn split_unit(text: &str) -> (&str, Option<&str>) {
 }
 
 /// The exact product of two numbers, divided by ten to the power of `shift`. `None` if it exceeds 38 digits.
-pub(crate) fn product(left: &str, right: &str, shift: usize) -> Option<String> {
+pub(crate) fn multiply_and_scale_down(left: &str, right: &str, shift: usize) -> Option<String> {
     let parse_digits_and_decimals = |number: &str| {
         let (integer_part, fraction) = number.split_once('.').unwrap_or((number, ""));
         let fraction = fraction.trim_end_matches('0');

@@ -8,7 +8,7 @@ pub enum LineStatus {
     /// The line has settled.
     Settled,
     /// The line is waiting for the counterparty.
-    Open,
+    AwaitingCounterparty,
     /// The line cannot settle, because it has a future date, is on hold or is cancelled.
     NotDue,
     /// The line failed with an error.
@@ -22,7 +22,7 @@ impl LineStatus {
         match self {
             Self::DryRunPassed => "understood",
             Self::Settled => "settled",
-            Self::Open => "open",
+            Self::AwaitingCounterparty => "open",
             Self::NotDue => "not due",
             Self::Failed => "failed",
         }
@@ -70,7 +70,7 @@ pub enum TradeDifference {
     /// The sides disagree on the quantity that the party receives.
     ReceivedQuantity,
     /// The sides disagree on whether the quantity is a face amount.
-    QuantityKind,
+    UnitsVersusFaceAmount,
     /// The sides disagree on the settlement date.
     Date,
 }
@@ -146,7 +146,7 @@ pub struct LineOutcome {
     /// A description of how the line was interpreted, or the error message.
     pub detail: String,
     /// The error code.
-    pub code: Option<u16>,
+    pub error_code: Option<u16>,
     /// The reason why the line has not settled.
     pub reason: Option<UnsettledReason>,
     /// Whether the line may have taken effect even though it is reported as failed.
@@ -155,7 +155,7 @@ pub struct LineOutcome {
     /// with a warning.
     pub may_be_duplicate: bool,
     /// The transaction id of the line's latest event, and the event's time in RFC 3339 format.
-    pub transaction: Option<(String, String)>,
+    pub transaction_id_and_time: Option<(String, String)>,
     /// The amounts that the ledger recorded, if the line's reference has settled. The line itself may still have
     /// failed.
     pub settled_amounts: Option<SettledAmounts>,

@@ -6,9 +6,9 @@ use crate::date::CalendarDay;
 use crate::fault::UnreadableFile;
 use crate::iso;
 use crate::outcome::LineOutcome;
-use crate::review::{FileItemReader, FileReview};
+use crate::review::{FileItemReader, ReviewedTradeFile};
 
-impl FileReview {
+impl ReviewedTradeFile {
     /// Returns the response file's media type, including the charset for CSV.
     pub fn media_type(&self) -> String {
         match self.layout {
@@ -28,7 +28,7 @@ impl FileReview {
         let start = match self.layout {
             Some(_) if self.text_format.has_byte_order_mark => "\u{feff}",
             Some(_) => "",
-            None => &iso::response_prologue(self.line_count(), self.interpretation_report()),
+            None => &iso::response_prologue(self.line_count(), self.field_mapping_report()),
         };
         Ok(ResponseWriter { items: self.item_reader(source)?, review: self.clone(), buffer: start.to_owned() })
     }
@@ -38,7 +38,7 @@ impl FileReview {
 #[derive(Debug)]
 pub struct ResponseWriter<R> {
     items: FileItemReader<R>,
-    review: FileReview,
+    review: ReviewedTradeFile,
     /// Buffered text that has not been written yet.
     buffer: String,
 }
@@ -47,7 +47,7 @@ impl<R: Read> ResponseWriter<R> {
     /// Writes the next line of the trade file with its outcome. Any title rows and empty rows before the line are
     /// copied first.
     pub fn write_line(&mut self, outcome: &LineOutcome, output: &mut impl Write) -> Result<(), UnreadableFile> {
-        while self.buffer_next_item(Some(outcome))? == Some(FileItemKind::Other) {
+        while self.buffer_next_item(Some(outcome))? == Some(FileItemKind::NonDataRow) {
             self.flush(output)?;
         }
         self.flush(output)
@@ -80,7 +80,7 @@ impl<R: Read> ResponseWriter<R> {
                     self.review.conventions.decimal_mark(),
                 ));
                 self.buffer.push_str(self.review.text_format.line_end);
-                if is_line { FileItemKind::Line } else { FileItemKind::Other }
+                if is_line { FileItemKind::Line } else { FileItemKind::NonDataRow }
             })),
         }
     }
@@ -99,5 +99,5 @@ impl<R: Read> ResponseWriter<R> {
 #[derive(Debug, PartialEq, Eq)]
 enum FileItemKind {
     Line,
-    Other,
+    NonDataRow,
 }

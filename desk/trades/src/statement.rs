@@ -35,7 +35,7 @@ pub struct FormattedStatement {
     /// The time of the closing balances.
     pub closing_time: String,
     /// The business dates of the opening and the closing balances.
-    pub dates: [String; 2],
+    pub opening_and_closing_dates: [String; 2],
     /// Identifies this page within the whole statement.
     pub page: StatementPage,
     /// The signed head that the statement is based on.
@@ -45,7 +45,7 @@ pub struct FormattedStatement {
     /// Notices that the desk adds to the statement, for example that part of the history is missing.
     pub remarks: Vec<String>,
     /// Whether the period was truncated and continues on another page.
-    pub has_more: bool,
+    pub has_more_pages: bool,
 }
 
 /// One page of a statement. All pages have the same id and period.
@@ -56,7 +56,7 @@ pub struct StatementPage {
     /// The page number, starting at 1.
     pub number: u32,
     /// The first and the last millisecond of the period, with the offset of the desk's time zone.
-    pub period: [String; 2],
+    pub period_start_and_end: [String; 2],
 }
 
 /// A signed head of the ledger.
@@ -80,13 +80,13 @@ pub struct FormattedAccount {
     /// The asset's symbol without the issuer. May be an ISIN.
     pub symbol: String,
     /// The asset's symbol together with the issuer's key.
-    pub identifier: String,
+    pub asset_id: String,
     /// The balance at the start of the period.
-    pub opening: FormattedBalance,
+    pub opening_balance: FormattedBalance,
     /// The movements, in log order.
     pub movements: Vec<FormattedMovement>,
     /// The balance at the end of the period.
-    pub closing: FormattedBalance,
+    pub closing_balance: FormattedBalance,
 }
 
 /// A balance or a balance change, formatted as text.
@@ -95,7 +95,7 @@ pub struct FormattedBalance {
     /// The sum of the free and locked amounts.
     pub total: String,
     /// The amount available for payments.
-    pub free: String,
+    pub available: String,
     /// The amount locked by open proposals.
     pub locked: String,
 }
@@ -113,9 +113,9 @@ pub struct FormattedMovement {
     /// negative.
     pub is_netted: bool,
     /// The amount that the movement adds to the balance.
-    pub change: FormattedBalance,
+    pub balance_change: FormattedBalance,
     /// The total balance after the movement.
-    pub balance: String,
+    pub running_balance: String,
     /// The party's own reference.
     pub reference: String,
     /// The other party.
@@ -123,7 +123,7 @@ pub struct FormattedMovement {
     /// The other party's reference.
     pub counterparty_reference: String,
     /// The symbol and amount of the other leg, if the movement is part of a two-leg swap.
-    pub other_leg: Option<(String, String)>,
+    pub other_leg_symbol_and_amount: Option<(String, String)>,
     /// The id of the transaction that caused the movement.
     pub transaction: String,
     /// The transaction's log position.
@@ -158,12 +158,18 @@ impl FormattedStatement {
         for account in &self.accounts {
             let mut add = |kind, time: &str, change: &FormattedBalance, balance: &str, rest: [&str; 7]| {
                 let names = [kind, time, &self.party, &account.asset].map(Text);
-                let numbers = [&change.total, &change.free, &change.locked, balance].map(Number);
+                let numbers = [&change.total, &change.available, &change.locked, balance].map(Number);
                 write(&[&names[..], &numbers, &rest.map(Text)].concat())
             };
             let [opening_cells, closing_cells] =
-                self.dates.each_ref().map(|date| ["", "", "", "", "", &account.identifier, date]);
-            add("opening", &self.opening_time, &account.opening, &account.opening.total, opening_cells)?;
+                self.opening_and_closing_dates.each_ref().map(|date| ["", "", "", "", "", &account.asset_id, date]);
+            add(
+                "opening",
+                &self.opening_time,
+                &account.opening_balance,
+                &account.opening_balance.total,
+                opening_cells,
+            )?;
             for movement in &account.movements {
                 let FormattedMovement { reference, counterparty, counterparty_reference, transaction, .. } = movement;
                 let (detail, date) = (
@@ -179,9 +185,15 @@ impl FormattedStatement {
                     detail,
                     date,
                 ];
-                add(movement.kind, &movement.time, &movement.change, &movement.balance, rest)?;
+                add(movement.kind, &movement.time, &movement.balance_change, &movement.running_balance, rest)?;
             }
-            add("closing", &self.closing_time, &account.closing, &account.closing.total, closing_cells)?;
+            add(
+                "closing",
+                &self.closing_time,
+                &account.closing_balance,
+                &account.closing_balance.total,
+                closing_cells,
+            )?;
         }
         let mut add = |kind, time: &str, batch: &str, detail: &str| {
             write(&[&[kind, time, &self.party].map(Text)[..], &[Text(""); 9], &[batch, detail, ""].map(Text)].concat())

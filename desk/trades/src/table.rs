@@ -26,7 +26,7 @@ mod examine;
 mod results;
 
 pub use columns::ColumnMeaning;
-pub(crate) use examine::{header_keys, review_csv, review_workbook};
+pub(crate) use examine::{normalised_headings, review_csv, review_workbook};
 pub(crate) use layout::TableLayout;
 pub(crate) use results::escape_formulas;
 pub(crate) use rows::TableReader;

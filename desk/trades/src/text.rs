@@ -138,7 +138,7 @@ pub(crate) struct TextReader<R> {
     previous_byte: u8,
     line: u64,
     /// How many more bytes may be consumed before reading fails with [`io::ErrorKind::FileTooLarge`].
-    pub(crate) budget_bytes: usize,
+    pub(crate) remaining_budget_bytes: usize,
 }
 
 impl<R: Read + Seek> TextReader<R> {
@@ -154,7 +154,7 @@ impl<R: Read + Seek> TextReader<R> {
             consumed_bytes: 0,
             previous_byte: b'\n',
             line: 1,
-            budget_bytes: usize::MAX,
+            remaining_budget_bytes: usize::MAX,
         })
     }
 }
@@ -168,7 +168,7 @@ impl<R> TextReader<R> {
 
 impl<R: Read> BufRead for TextReader<R> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        if self.budget_bytes == 0 {
+        if self.remaining_budget_bytes == 0 {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         while self.consumed_bytes == self.buffer.len() {
@@ -198,7 +198,7 @@ impl<R: Read> BufRead for TextReader<R> {
         let bytes = &self.buffer[self.consumed_bytes..self.consumed_bytes + length];
         self.line += bytes.iter().map(|byte| u64::from(*byte == b'\n')).sum::<u64>();
         self.consumed_bytes += length;
-        self.budget_bytes = self.budget_bytes.saturating_sub(length);
+        self.remaining_budget_bytes = self.remaining_budget_bytes.saturating_sub(length);
     }
 }
 

@@ -103,7 +103,7 @@ pub fn unpack(mut source: impl Read + Seek, mut text: impl Write) -> Result<Work
     if is_zip {
         let mut archive = WorkbookArchive::open(source, unpacked_max)?;
         if archive.has_file("xl/workbook.xml") {
-            xlsx::unpack(&mut archive, &mut writer)?;
+            xlsx::unpack_sheets(&mut archive, &mut writer)?;
         } else if archive.has_file("META-INF/manifest.xml") {
             ods::unpack(&mut archive, &mut writer)?;
         } else if archive.has_file("xl/workbook.bin") {
@@ -114,7 +114,7 @@ pub fn unpack(mut source: impl Read + Seek, mut text: impl Write) -> Result<Work
             ));
         }
     } else {
-        xls::unpack(source, bytes, &mut writer)?;
+        xls::unpack_sheets(source, bytes, &mut writer)?;
     }
     writer.finish().map(|sheets| Workbook { sheets })
 }

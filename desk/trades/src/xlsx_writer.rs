@@ -8,7 +8,7 @@ use crate::csv_writer::CsvCell;
 pub const XLSX_MEDIA_TYPE: &str = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet";
 /// The maximum number of significant digits in a numeric cell. Longer numbers are written as text, because a
 /// spreadsheet would round them.
-const DIGITS_MAX: usize = 15;
+const SIGNIFICANT_DIGITS_MAX: usize = 15;
 const COLUMN_PIXELS_MAX: u32 = 300;
 
 pub(crate) struct XlsxWriter {
@@ -33,7 +33,7 @@ impl XlsxWriter {
         for (column, cell) in (0..).zip(cells) {
             let (CsvCell::Text(text) | CsvCell::Number(text)) = *cell;
             let is_exact = matches!(cell, CsvCell::Number(_))
-                && text.replace(['-', '.'], "").trim_matches('0').len() <= DIGITS_MAX;
+                && text.replace(['-', '.'], "").trim_matches('0').len() <= SIGNIFICANT_DIGITS_MAX;
             if let Some(number) = text.parse::<f64>().ok().filter(|_| is_exact) {
                 let decimals = text.split_once('.').map(|(_, fraction)| format!(".{}", "0".repeat(fraction.len())));
                 let format = Format::new().set_num_format(format!("0{}", decimals.unwrap_or_default()));

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use bench::report::GraphShape;
+use bench::report::TransactionGraphStatistics;
 use bitcoin::consensus::deserialize;
 use bitcoin::{Block, OutPoint, Transaction, Txid};
 use client::{Context, Key, SignedTransaction, expected_outputs};
@@ -62,7 +62,7 @@ pub struct BlockPlan {
     /// The asset's total supply after all planned transactions have committed.
     pub supply: Quantity,
     /// Statistics of the block's transaction graph, such as its depth and width.
-    pub shape: GraphShape,
+    pub shape: TransactionGraphStatistics,
 }
 
 /// Decodes a Bitcoin block from its consensus serialisation.
@@ -82,7 +82,7 @@ pub fn plan(block: &Block, run_id: u64, context: impl FnMut() -> Context) -> Res
     for transaction in &block.txdata {
         planner.convert_transaction(transaction)?;
     }
-    let shape = GraphShape {
+    let shape = TransactionGraphStatistics {
         ledger_transactions: planner.transactions.len(),
         funding_transactions: planner.funding_transactions.len(),
         ..graph_shape(block)
@@ -97,8 +97,9 @@ pub fn plan(block: &Block, run_id: u64, context: impl FnMut() -> Context) -> Res
 }
 
 /// Computes statistics of the original Bitcoin transaction graph, such as its depth and width.
-fn graph_shape(block: &Block) -> GraphShape {
-    let mut shape = GraphShape { transactions: block.txdata.len(), ..GraphShape::default() };
+fn graph_shape(block: &Block) -> TransactionGraphStatistics {
+    let mut shape =
+        TransactionGraphStatistics { transactions: block.txdata.len(), ..TransactionGraphStatistics::default() };
     let mut level_of: BTreeMap<Txid, usize> = BTreeMap::new();
     let mut on_level: BTreeMap<usize, usize> = BTreeMap::new();
     for transaction in &block.txdata {

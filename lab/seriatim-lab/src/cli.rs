@@ -42,7 +42,7 @@ impl LabCli {
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         match &self.command {
             LabCommand::Bench(bench::LabBenchCommand::Compare(_)) => {}
-            LabCommand::Bench(_) | LabCommand::Replay(_) => seriatim::cli::bench::warn_if_quick_build(),
+            LabCommand::Bench(_) | LabCommand::Replay(_) => seriatim::cli::bench::warn_if_debug_build(),
             LabCommand::Chaos(_) | LabCommand::Node(_) | LabCommand::Completions(_) => {}
         }
         match self.command {

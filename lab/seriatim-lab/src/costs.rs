@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use client::strategy::{Cost, CostModel, WorkClock};
-use node::gateway::SubmissionDelays;
+use node::gateway::SubmissionDelayModel;
 use seams::sync::Mutex;
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ impl CostModelDelays {
     }
 }
 
-impl SubmissionDelays for CostModelDelays {
+impl SubmissionDelayModel for CostModelDelays {
     fn admission_time(&self, members: &[Bytes]) -> Instant {
         let now = self.started_at.elapsed();
         let mut clock = self.clock.lock();

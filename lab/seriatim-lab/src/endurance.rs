@@ -15,9 +15,9 @@ use anyhow::Context;
 use bench::load::{ArrivalModel, run_trading};
 use bench::meter::Meter;
 use bench::processes::{MonitoredProcess, cpu_and_memory_usage, disk_bytes};
-use bench::report::{Latency, Report, truncate_to_u64, u64_to_f64};
+use bench::report::{LatencyPercentiles, Report, truncate_to_u64, u64_to_f64};
 use bench::schedule::ArrivalSchedule;
-use bench::trade::{SettlementSteps, TradeOptions, TradingSummary, TradingWorkload};
+use bench::trade::{TradeOptions, TradingSummary, TradingWorkload, TransactionsPerSettlement};
 use client::Client;
 use launcher::{LocalCluster, LocalClusterOptions};
 use ledger::TransactionId;
@@ -77,8 +77,8 @@ async fn start_cluster(
         node_count: 3,
         validator_count: 1,
         prover_count: 1,
-        name: "endurance".to_owned(),
-        tls: false,
+        ledger_name: "endurance".to_owned(),
+        uses_tls: false,
         prefers_default_ports: false,
         directory,
     };
@@ -144,7 +144,7 @@ async fn measure_control_latency(
     filled_cluster: &mut LocalCluster,
     plan: &EndurancePlan,
     rate: u32,
-) -> anyhow::Result<Option<Latency>> {
+) -> anyhow::Result<Option<LatencyPercentiles>> {
     let duration = plan.control_duration.unwrap_or(Duration::from_secs((plan.duration.as_secs() / 5).min(120)));
     if duration.is_zero() {
         return Ok(None);
@@ -175,7 +175,7 @@ async fn run_with_readers(
     let readers = ReaderTasks::start(plan.readers, connections, &market.parties(), history).await?;
     let (meter, _, trading) = start_open_loop(market, clients, rate, plan.readers.duration)?;
     ensure_no_problems(trading.await?)?;
-    readers.stop(meter.settlement_latencies(usize::try_from(plan.latency_period().as_secs())?))
+    readers.stop(meter.settlement_latency_per_period(usize::try_from(plan.latency_period().as_secs())?))
 }
 
 fn ensure_no_problems(trade_result: TradingSummary) -> anyhow::Result<TradingSummary> {
@@ -197,7 +197,7 @@ fn start_open_loop(
         ArrivalSchedule::new(rate, 1).context("nothing settled while measuring peak throughput")?,
     );
     let (meter, started_at) = (Arc::new(Meter::default()), Instant::now() + WARM_UP_DURATION);
-    meter.set_window(started_at, duration);
+    meter.set_measured_interval(started_at, duration);
     let trading = run_trading(
         market,
         clients.to_vec(),
@@ -220,7 +220,7 @@ async fn open_market(
 ) -> anyhow::Result<TradingWorkload> {
     let options = TradeOptions {
         pair_count: pairs,
-        steps: SettlementSteps::TwoTransactions,
+        transactions_per_settlement: TransactionsPerSettlement::TwoTransactions,
         settlements_per_transaction,
         has_hot_party: false,
         policy_algorithm: None,
@@ -238,7 +238,7 @@ async fn run_closed_loop(
     duration: Duration,
 ) -> anyhow::Result<(Arc<Meter>, Vec<TransactionId>)> {
     let (market, meter) = (open_market(&clients[0], pairs, per_transaction).await?, Arc::new(Meter::default()));
-    meter.set_window(Instant::now(), duration);
+    meter.set_measured_interval(Instant::now(), duration);
     let trade_result =
         run_trading(market, clients.to_vec(), Arc::clone(&meter), ArrivalModel::ClosedLoop, Instant::now(), duration)
             .await;
@@ -278,7 +278,7 @@ async fn run_maintenance_under_load(
     report.pushed_back = totals.offered.map_or(0, |offered| offered.pushed_back);
     report.settlements_by_second = meter.timeline().iter().map(|second| second.settlements).collect();
     report.p99_ms_by_second = meter.timeline().iter().map(|second| second.settlement_latency_ms.p99).collect();
-    report.latency_ms = meter.settlement_latencies(usize::try_from(report.period_seconds)?);
+    report.latency_ms = meter.settlement_latency_per_period(usize::try_from(report.period_seconds)?);
     report.problems.extend(maintenance_result.err().map(|fault| format!("{fault:#}")));
     report.problems.extend(
         (trade_result.unknown_outcome_count > 0)

@@ -25,7 +25,7 @@ use crate::strategies::report::{Curve, CurvePoint, ExpectedRelation, FigureRow, 
 use crate::strategies::testbed::Testbed;
 use crate::strategies::{ArrivalPattern, Scenario};
 use bench::party::{created_outputs, derive_party_key};
-use bench::report::{Latency, u64_to_f64, usize_to_f64};
+use bench::report::{LatencyPercentiles, u64_to_f64, usize_to_f64};
 use bench::trade::TradeFault;
 
 /// The batch sizes, in transactions, at which dependency analysis is measured.
@@ -277,7 +277,8 @@ pub async fn measure_transaction_latency(
             acknowledged.push(signed.id());
         }
         let at = |quantile: f64| u64_to_f64(histogram.value_at_quantile(quantile)) / 1e3;
-        let latency = Latency { p50: at(0.5), p95: at(0.95), p99: at(0.99), max: u64_to_f64(histogram.max()) / 1e3 };
+        let latency =
+            LatencyPercentiles { p50: at(0.5), p95: at(0.95), p99: at(0.99), max: u64_to_f64(histogram.max()) / 1e3 };
         let figures =
             [("mean", histogram.mean() / 1e3), ("median", latency.p50), ("p95", latency.p95), ("p99", latency.p99)];
         for (name, value) in figures {

@@ -21,17 +21,17 @@ use proto::convert::{self, Cluster, Consistency, Decision, Holdings, Member, Sub
 use proto::{Problem, ProblemKind, wire};
 use state::HoldingsCursor;
 use storage::Manifest;
-use storage::record::{seal_into, unseal};
+use storage::record::{append_with_checksum, verify_and_decode};
 use tower::ServiceExt;
 use validator::message::{Announcement, ValidateReply, ValidateRequest};
 
 /// Fuzzes the decoding of on-disk log records and snapshot manifests.
 pub fn stored(bytes: &[u8]) {
     if let Some(tag) = bytes.first_chunk().map(|tag| u64::from_be_bytes(*tag))
-        && let Ok(payload) = unseal(tag, &Bytes::copy_from_slice(bytes))
+        && let Ok(payload) = verify_and_decode(tag, &Bytes::copy_from_slice(bytes))
     {
         let mut sealed = Vec::new();
-        seal_into(&mut sealed, tag, &payload);
+        append_with_checksum(&mut sealed, tag, &payload);
         assert_eq!(sealed, bytes);
     }
     if let Some(manifest) = Manifest::decode(bytes) {

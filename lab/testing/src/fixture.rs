@@ -44,7 +44,7 @@ pub fn claims_from_effects(head: Head, effects: &BatchEffects, submissions: &[Te
     let (record, _) = BatchRecord::of_bundle(head, bundle.finish(), effects.clone());
     let mut claims = BatchClaims::from_record(&record).unwrap();
     let positions = effects.consumed.iter().map(|consumed| consumed.output.place.sequence);
-    assert!(claims.transactions.iter().flat_map(|line| &line.inputs_created_at).copied().eq(positions));
+    assert!(claims.transactions.iter().flat_map(|line| &line.input_creation_log_positions).copied().eq(positions));
     for line in &mut claims.transactions {
         let sequence = line.record.sequence.get();
         line.response_stamp = Some(Sequence::new(sequence + 1 + sequence % 3));
@@ -65,7 +65,7 @@ pub fn build_and_replay_chunks(batches: &[BatchClaims], transactions_max: usize)
     let mut replay = genesis_replay();
     let mut all = Vec::new();
     for batch_claims in batches {
-        for chunk in collect::chunks_with_limit(batch_claims, &replay.clone(), transactions_max) {
+        for chunk in collect::build_chunks_with_limit(batch_claims, &replay.clone(), transactions_max) {
             if let Err(finding) = replay.accept(&chunk) {
                 panic!("honest evidence is refuted: {finding}");
             }

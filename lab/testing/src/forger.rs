@@ -177,15 +177,15 @@ pub fn build_forged_chunks(batch_claims: &BatchClaims, replay: &Replay, transact
     for line in &mut batch_claims.transactions {
         let named: Vec<Origin> = match &line.transaction.transaction().body.intent {
             Intent::Movements(movements) => movements.inputs.iter().map(|input| input.origin).collect(),
-            Intent::Command(_) => line.selected_inputs.iter().map(|(origin, _)| *origin).collect(),
+            Intent::Command(_) => line.ledger_selected_inputs.iter().map(|(origin, _)| *origin).collect(),
         };
-        for (created_at, origin) in line.inputs_created_at.iter_mut().zip(named) {
+        for (created_at, origin) in line.input_creation_log_positions.iter_mut().zip(named) {
             if let Some((_, log_position)) = positions.iter().find(|(id, _)| *id == origin.transaction) {
                 *created_at = *log_position;
             }
         }
     }
-    let mut chunks = collect::chunks_with_limit(&batch_claims, replay, transactions_max);
+    let mut chunks = collect::build_chunks_with_limit(&batch_claims, replay, transactions_max);
     chunks.last_mut().iter_mut().for_each(|last| recompute_commitments(last));
     chunks
 }

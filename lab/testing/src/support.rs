@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use ledger::apply::{
-    AdmittedBundle, BatchContext, BatchEffects, DecodedBundle, MemberResult, PolicyTable, apply, apply_with_policies,
+    AdmittedBundle, BatchContext, BatchEffects, DecodedBundle, MemberResult, PolicyTable, apply,
+    apply_bundle_with_policies,
 };
 use ledger::batch::BatchRecord;
 use ledger::bundle::{BundleBuilder, BundleLayout};
@@ -176,8 +177,8 @@ impl TestLedger {
         let admitted = AdmittedBundle::admit(&certified, &self.validators, &Limits::V1).unwrap();
         let decoded = DecodedBundle::decode(&admitted, &Serial, self.protocol);
         let (effects, changes) =
-            apply_with_policies(&self.state, policies, &Serial, &self.context(log_time), &decoded).unwrap();
-        policies.advance(log_time, &changes.records);
+            apply_bundle_with_policies(&self.state, policies, &Serial, &self.context(log_time), &decoded).unwrap();
+        policies.apply_batch(log_time, &changes.records);
         self.apply_effects(&effects, log_time);
         BatchRecord::of_bundle(*self.commitments.head(), certified.bundle.clone(), effects).0
     }

@@ -29,23 +29,23 @@ pub trait PolicyView: Sync {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PolicyTable {
     /// The policy state of each party that has a signing policy.
-    pub states: BTreeMap<Party, Arc<PolicyState>>,
+    pub states_by_party: BTreeMap<Party, Arc<PolicyState>>,
     /// The clock that measures key recovery delays, as of the last batch.
     pub clock: RecoveryClock,
 }
 
 impl PolicyTable {
     /// Advances the recovery clock to a batch's log time and applies the batch's policy changes.
-    pub fn advance(&mut self, log_time: LogTime, records: &[PolicyRecord]) {
+    pub fn apply_batch(&mut self, log_time: LogTime, records: &[PolicyRecord]) {
         self.clock = self.clock.advanced_to(log_time);
-        self.states
+        self.states_by_party
             .extend(records.iter().map(|record| (record.signed_change.change.party, Arc::new(record.state.clone()))));
     }
 }
 
 impl PolicyView for PolicyTable {
     fn policy(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, ViewFault> {
-        Ok(self.states.get(party).cloned())
+        Ok(self.states_by_party.get(party).cloned())
     }
 
     fn recovery_clock(&self) -> RecoveryClock {
@@ -58,7 +58,7 @@ impl PolicyView for PolicyTable {
 pub enum PolicyRefusal {
     /// A signer's keys do not satisfy its policy.
     #[error("{} has not authorised the transaction, because {fault}", party.address())]
-    Signer {
+    UnauthorisedSigner {
         /// The first signer whose policy is not satisfied.
         party: Party,
         /// The reason why the signer's keys do not satisfy its policy.
@@ -66,10 +66,10 @@ pub enum PolicyRefusal {
     },
     /// Another member of the transaction's atomic group is not authorised. The value is that member's index.
     #[error("member {0} of the atomic group is not authorised: have its signers sign with their current keys")]
-    GroupMember(usize),
+    UnauthorisedGroupMember(usize),
     /// The transaction contains a signing policy change that cannot be applied.
     #[error(transparent)]
-    Change(ChangeRefusal),
+    InvalidPolicyChange(ChangeRefusal),
 }
 
 /// The signing policy changes that a batch committed, and the transactions that its policy checks refused.
@@ -80,7 +80,7 @@ pub struct PolicyEffects {
     /// A refused transaction's result is normally [`super::MemberResult::Rejected`]. Duplicates and transactions with
     /// an out-of-range validity period have their usual results instead. If a duplicate is listed here, its sender is
     /// unauthorised, so a private ledger must not reveal the original outcome.
-    pub refusals: BTreeMap<usize, PolicyRefusal>,
+    pub refusals_by_transaction_index: BTreeMap<usize, PolicyRefusal>,
 }
 
 /// Checks each signer's keys against its signing policy. Returns the refusal for the first signer that fails, or `None`
@@ -103,7 +103,7 @@ pub(super) fn check_signers(
             (None, None) => Ok(()),
         };
         if let Err(fault) = verdict {
-            return Ok(Some(PolicyRefusal::Signer { party: *party, fault }));
+            return Ok(Some(PolicyRefusal::UnauthorisedSigner { party: *party, fault }));
         }
     }
     Ok(None)
@@ -112,14 +112,14 @@ pub(super) fn check_signers(
 /// A view of the signing policies that includes the changes made so far in the current batch.
 pub(super) struct BatchPolicies<'a> {
     base_view: &'a dyn PolicyView,
-    changed_states: BTreeMap<Party, Arc<PolicyState>>,
+    changed_states_by_party: BTreeMap<Party, Arc<PolicyState>>,
     log_time: LogTime,
     pub(super) effects: PolicyEffects,
 }
 
 impl<'a> BatchPolicies<'a> {
     pub(super) fn new(base_view: &'a dyn PolicyView, log_time: LogTime) -> Self {
-        Self { base_view, changed_states: BTreeMap::new(), log_time, effects: PolicyEffects::default() }
+        Self { base_view, changed_states_by_party: BTreeMap::new(), log_time, effects: PolicyEffects::default() }
     }
 
     /// Repeats [`check_signers`] if this batch has changed a signer's policy, and otherwise returns `earlier_refusal`.
@@ -129,7 +129,7 @@ impl<'a> BatchPolicies<'a> {
         earlier_refusal: Option<&PolicyRefusal>,
     ) -> Result<Option<PolicyRefusal>, ViewFault> {
         let is_outdated =
-            received.transaction().body.signers.iter().any(|party| self.changed_states.contains_key(party));
+            received.transaction().body.signers.iter().any(|party| self.changed_states_by_party.contains_key(party));
         if is_outdated && !is_injected(InjectedBug::RotationWaitsForNextBatch) {
             check_signers(self, received)
         } else {
@@ -146,22 +146,24 @@ impl<'a> BatchPolicies<'a> {
     ) -> Result<Option<PolicyRefusal>, ViewFault> {
         let (party, log_time) = (signed.change.party, self.log_time);
         if log_time >= valid_until {
-            return Ok(Some(PolicyRefusal::Change(ChangeRefusal::Expired)));
+            return Ok(Some(PolicyRefusal::InvalidPolicyChange(ChangeRefusal::Expired)));
         }
         match PolicyState::after(self.policy(&party)?.as_deref(), signed, sequence, self.recovery_clock()) {
             Ok(state) => {
-                self.changed_states.insert(party, Arc::new(state.clone()));
+                self.changed_states_by_party.insert(party, Arc::new(state.clone()));
                 self.effects.records.push(PolicyRecord { sequence, log_time, signed_change: signed.clone(), state });
                 Ok(None)
             }
-            Err(refusal) => Ok(Some(PolicyRefusal::Change(refusal))),
+            Err(refusal) => Ok(Some(PolicyRefusal::InvalidPolicyChange(refusal))),
         }
     }
 }
 
 impl PolicyView for BatchPolicies<'_> {
     fn policy(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, ViewFault> {
-        self.changed_states.get(party).map_or_else(|| self.base_view.policy(party), |state| Ok(Some(Arc::clone(state))))
+        self.changed_states_by_party
+            .get(party)
+            .map_or_else(|| self.base_view.policy(party), |state| Ok(Some(Arc::clone(state))))
     }
 
     fn recovery_clock(&self) -> RecoveryClock {

@@ -64,7 +64,7 @@ impl DisjointSets {
         self.parents.get(element).copied().unwrap_or(element)
     }
 
-    fn root(&mut self, mut element: usize) -> usize {
+    fn find_root(&mut self, mut element: usize) -> usize {
         while self.parent(element) != element {
             let grandparent = self.parent(self.parent(element));
             if let Some(slot) = self.parents.get_mut(element) {
@@ -76,7 +76,7 @@ impl DisjointSets {
     }
 
     fn join(&mut self, a: usize, b: usize) {
-        let (a, b) = (self.root(a), self.root(b));
+        let (a, b) = (self.find_root(a), self.find_root(b));
         if let Some(slot) = self.parents.get_mut(a.max(b)) {
             *slot = a.min(b);
         }
@@ -88,7 +88,7 @@ impl DisjointSets {
         let mut components: Vec<Vec<usize>> = Vec::new();
         let mut component_of: Vec<usize> = Vec::with_capacity(self.parents.len());
         for index in 0..self.parents.len() {
-            let root = self.root(index);
+            let root = self.find_root(index);
             let component = component_of.get(root).copied().unwrap_or(components.len());
             component_of.push(component);
             match components.get_mut(component) {

@@ -33,7 +33,7 @@ pub(super) struct PreparedTransaction<'a> {
     pub(super) input_locations: Vec<Option<Place>>,
     /// The log position and output index at which each reference input was created. An entry is `None` unless the
     /// reference input was unspent before the batch.
-    pub(super) reference_locations: Vec<Option<Place>>,
+    pub(super) reference_input_locations: Vec<Option<Place>>,
     /// Whether the transaction's `seen_head` is in this ledger's history. Also `true` if the transaction specifies no
     /// head.
     pub(super) is_seen_head_in_history: bool,
@@ -42,7 +42,7 @@ pub(super) struct PreparedTransaction<'a> {
     pub(super) earlier_settlement: Option<(TermsId, TransactionId)>,
     /// The note id and original transaction, if an earlier batch already committed one of this transaction's notes. If
     /// there are several such notes, the lowest id is used.
-    pub(super) repeated_note: Option<(TermsId, TransactionId)>,
+    pub(super) already_committed_note: Option<(TermsId, TransactionId)>,
 }
 
 impl PreparedTransaction<'_> {
@@ -97,10 +97,10 @@ fn prepare_transaction<'a>(
             policy_refusal: refusal,
             effects,
             input_locations: Vec::new(),
-            reference_locations: Vec::new(),
+            reference_input_locations: Vec::new(),
             is_seen_head_in_history: true,
             earlier_settlement: None,
-            repeated_note: None,
+            already_committed_note: None,
         });
     }
     let body = &received.transaction().body;
@@ -118,9 +118,9 @@ fn prepare_transaction<'a>(
     Ok(PreparedTransaction {
         prior_outcome: None,
         policy_refusal: refusal,
-        repeated_note: if note_keys.is_empty() { None } else { view.first_settled(&note_keys)? },
+        already_committed_note: if note_keys.is_empty() { None } else { view.first_settled(&note_keys)? },
         input_locations,
-        reference_locations: effects.referenced.iter().map(|(id, _)| view.live(id)).collect::<Result<_, _>>()?,
+        reference_input_locations: effects.referenced.iter().map(|(id, _)| view.live(id)).collect::<Result<_, _>>()?,
         is_seen_head_in_history: head_is_known,
         earlier_settlement,
         transaction: received,
@@ -196,12 +196,16 @@ fn authorize_submission<'a>(
         };
         if let Some(refusal) = refusal {
             first_refused.get_or_insert(index);
-            policies.effects.refusals.insert(member, refusal);
+            policies.effects.refusals_by_transaction_index.insert(member, refusal);
         }
     }
     let Some(index) = first_refused else { return Ok(true) };
     for (member, _) in members {
-        policies.effects.refusals.entry(member).or_insert(PolicyRefusal::GroupMember(index));
+        policies
+            .effects
+            .refusals_by_transaction_index
+            .entry(member)
+            .or_insert(PolicyRefusal::UnauthorisedGroupMember(index));
     }
     Ok(false)
 }
@@ -221,7 +225,7 @@ pub(super) fn assign_log_positions(
     let mut sequenced_bundle = SequencedBundle {
         transactions: Vec::new(),
         submissions: Vec::new(),
-        results: vec![MemberResult::Rejected; members.len()],
+        transaction_results: vec![MemberResult::Rejected; members.len()],
         has_commands: false,
         id_hasher,
     };
@@ -252,13 +256,13 @@ pub(super) fn assign_log_positions(
                     sequenced_bundle.transactions.push(SequencedTransaction {
                         index_in_bundle: member,
                         sequence,
-                        stamp: submission.stamp,
+                        arrival_stamp: submission.stamp,
                     });
                     sequenced_bundle.has_commands |= prepared.is_command();
                     MemberResult::Sequenced(record)
                 }),
             };
-            if let Some(slot) = sequenced_bundle.results.get_mut(member) {
+            if let Some(slot) = sequenced_bundle.transaction_results.get_mut(member) {
                 *slot = result;
             }
         }

@@ -74,7 +74,7 @@ pub(super) fn resolve_conflict_component(
         view,
         context,
         output_changes: changes,
-        committed_terms_and_notes: claimed_keys,
+        transactions_by_terms_or_note: claimed_keys,
         spendable_positions: holdings,
         remaining_transaction_count: remaining_transactions,
     };
@@ -122,7 +122,7 @@ struct OutcomeResolver<'a> {
     context: &'a BatchContext<'a>,
     output_changes: IdMap<OutputId, OutputChange>,
     /// Maps the id of each set of terms that has settled so far, and of each committed note, to its transaction.
-    committed_terms_and_notes: IdMap<TermsOrNoteId, TransactionId>,
+    transactions_by_terms_or_note: IdMap<TermsOrNoteId, TransactionId>,
     /// The positions that commands can spend. `None` if the batch has no commands, because only commands search for
     /// positions.
     spendable_positions: Option<SpendablePositions>,
@@ -169,7 +169,7 @@ impl OutcomeResolver<'_> {
                         self.discard_created_outputs(&committed.created_outputs);
                         self.restore_consumed_outputs(&committed.consumed_outputs);
                         for key in &committed.committed_terms_and_notes {
-                            self.committed_terms_and_notes.remove(key);
+                            self.transactions_by_terms_or_note.remove(key);
                         }
                     }
                     return Ok(reject_submission(submission, member, reason));
@@ -201,8 +201,8 @@ impl OutcomeResolver<'_> {
                 let inputs_max = self.context.limits.command_inputs_max;
                 let holdings = self.spendable_positions.get_or_insert_default();
                 let consumed_outputs = command::select_inputs(self.view, holdings, command, inputs_max)?;
-                check_terms_are_unsettled(&self.committed_terms_and_notes, prepared)?;
-                check_notes_are_new(&self.committed_terms_and_notes, prepared)?;
+                check_terms_are_unsettled(&self.transactions_by_terms_or_note, prepared)?;
+                check_notes_are_new(&self.transactions_by_terms_or_note, prepared)?;
                 let created_outputs = command::compute_outputs(&transaction, command, &consumed_outputs)?;
                 for output in &consumed_outputs {
                     self.consume(output, transaction);
@@ -222,7 +222,7 @@ impl OutcomeResolver<'_> {
         // saves work in the common case of a transaction without conflicts.
         if self.remaining_transaction_count > 0 {
             created_outputs.iter().for_each(|output| self.mark_unspent(output));
-            self.committed_terms_and_notes.extend(claimed_keys.iter().map(|key| (*key, transaction)));
+            self.transactions_by_terms_or_note.extend(claimed_keys.iter().map(|key| (*key, transaction)));
         }
         Ok(ResolvedTransaction {
             outcome: RecordedOutcome::Committed { chosen },
@@ -265,8 +265,8 @@ impl OutcomeResolver<'_> {
         let check_result = self
             .try_consume_inputs(movements, prepared, &mut consumed_outputs)
             .and_then(|()| self.check_reference_inputs(prepared))
-            .and_then(|()| Ok(check_terms_are_unsettled(&self.committed_terms_and_notes, prepared)?))
-            .and_then(|()| Ok(check_notes_are_new(&self.committed_terms_and_notes, prepared)?));
+            .and_then(|()| Ok(check_terms_are_unsettled(&self.transactions_by_terms_or_note, prepared)?))
+            .and_then(|()| Ok(check_notes_are_new(&self.transactions_by_terms_or_note, prepared)?));
         match check_result {
             Ok(()) => Ok(consumed_outputs),
             Err(error) => {
@@ -321,10 +321,10 @@ impl OutcomeResolver<'_> {
     fn check_reference_inputs(&self, prepared: &PreparedTransaction<'_>) -> Result<(), ResolveError> {
         assert_eq!(
             prepared.effects.referenced.len(),
-            prepared.reference_locations.len(),
+            prepared.reference_input_locations.len(),
             "every reference was looked up"
         );
-        let lookup = prepared.effects.referenced.iter().zip(&prepared.reference_locations);
+        let lookup = prepared.effects.referenced.iter().zip(&prepared.reference_input_locations);
         for (position, (lookup, before)) in lookup.enumerate() {
             let reference = index_to_u16(position);
             let (output, _) = *lookup;
@@ -415,7 +415,7 @@ fn check_notes_are_new(
 ) -> Result<(), Rejection> {
     let keys = || prepared.effects.noted.iter().map(NoteId::index_key);
     let in_batch = keys().filter_map(|key| Some((key, *claimed_keys.get(&key)?)));
-    let before = prepared.repeated_note.filter(|_| !is_injected(InjectedBug::ReferenceUsedAgain));
+    let before = prepared.already_committed_note.filter(|_| !is_injected(InjectedBug::ReferenceUsedAgain));
     let Some((repeated, winner)) = in_batch.chain(before).min() else { return Ok(()) };
     let note = keys().position(|key| key == repeated).unwrap_or_default();
     Err(Rejection::NoteRepeated { note: index_to_u16(note), winner })

@@ -10,9 +10,9 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::{AssetType, Contract, LogTime, Quantity};
 
-/// The number of decimal digits in the low part of a [`MinorUnits`]. [`BASE`] is ten to this power.
+/// The number of decimal digits in the low part of a [`MinorUnits`]. [`LOW_PART_MODULUS`] is ten to this power.
 const LOW_PART_DIGITS: usize = 19;
-const BASE: i128 = 10_000_000_000_000_000_000;
+const LOW_PART_MODULUS: i128 = 10_000_000_000_000_000_000;
 /// The maximum number of digits to parse, which is enough for a hundred billion times the largest quantity.
 const DIGITS_MAX: usize = 50;
 
@@ -21,24 +21,26 @@ const DIGITS_MAX: usize = 50;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MinorUnits {
     /// The high part. The value is `high * BASE + low`, where `0 <= low < BASE`.
-    high: i128,
-    low: i128,
+    high_part: i128,
+    low_part: i128,
 }
 
 impl MinorUnits {
     /// Zero minor units.
-    pub const ZERO: Self = Self { high: 0, low: 0 };
+    pub const ZERO: Self = Self { high_part: 0, low_part: 0 };
 
     const fn new(high: i128, low: i128) -> Self {
-        Self { high: high + low.div_euclid(BASE), low: low.rem_euclid(BASE) }
+        Self { high_part: high + low.div_euclid(LOW_PART_MODULUS), low_part: low.rem_euclid(LOW_PART_MODULUS) }
     }
 
     /// Converts the amount to an `i128`, or returns `None` if it does not fit.
     pub fn to_i128(self) -> Option<i128> {
-        // For a negative value, move one `BASE` between the two parts, because `high * BASE` can overflow even though
-        // the total fits.
-        let borrowed = i128::from(self.high < 0);
-        (self.high + borrowed).checked_mul(BASE)?.checked_add(self.low - borrowed * BASE)
+        // For a negative value, move one `LOW_PART_MODULUS` between the two parts, because `high * BASE` can overflow
+        // even though the total fits.
+        let borrowed = i128::from(self.high_part < 0);
+        (self.high_part + borrowed)
+            .checked_mul(LOW_PART_MODULUS)?
+            .checked_add(self.low_part - borrowed * LOW_PART_MODULUS)
     }
 }
 
@@ -59,7 +61,7 @@ impl FromStr for MinorUnits {
         }
         let magnitude = digits
             .bytes()
-            .fold(Self::ZERO, |sum, digit| Self::new(sum.high * 10, sum.low * 10 + i128::from(digit - b'0')));
+            .fold(Self::ZERO, |sum, digit| Self::new(sum.high_part * 10, sum.low_part * 10 + i128::from(digit - b'0')));
         Ok(if digits.len() < text.len() { -magnitude } else { magnitude })
     }
 }
@@ -68,7 +70,7 @@ impl Add for MinorUnits {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        Self::new(self.high + other.high, self.low + other.low)
+        Self::new(self.high_part + other.high_part, self.low_part + other.low_part)
     }
 }
 
@@ -82,7 +84,7 @@ impl Neg for MinorUnits {
     type Output = Self;
 
     fn neg(self) -> Self {
-        Self::new(-self.high, -self.low)
+        Self::new(-self.high_part, -self.low_part)
     }
 }
 
@@ -90,16 +92,16 @@ impl Sub for MinorUnits {
     type Output = Self;
 
     fn sub(self, other: Self) -> Self {
-        Self::new(self.high - other.high, self.low - other.low)
+        Self::new(self.high_part - other.high_part, self.low_part - other.low_part)
     }
 }
 
 impl fmt::Display for MinorUnits {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self { high: ..0, .. } => write!(formatter, "-{}", -*self),
-            Self { high: 0, low } => write!(formatter, "{low}"),
-            Self { high, low } => write!(formatter, "{high}{low:0LOW_PART_DIGITS$}"),
+            Self { high_part: ..0, .. } => write!(formatter, "-{}", -*self),
+            Self { high_part: 0, low_part: low } => write!(formatter, "{low}"),
+            Self { high_part: high, low_part: low } => write!(formatter, "{high}{low:0LOW_PART_DIGITS$}"),
         }
     }
 }
@@ -117,7 +119,7 @@ impl BorshSerialize for MinorUnits {
         match self.to_i128().and_then(|units| i64::try_from(units).ok()) {
             Some(0) => StoredUnits::Zero,
             Some(units) => StoredUnits::Small(units),
-            None => StoredUnits::Large(self.high, self.low),
+            None => StoredUnits::Large(self.high_part, self.low_part),
         }
         .serialize(writer)
     }
@@ -203,7 +205,17 @@ mod tests {
 
     #[test]
     fn sums_of_any_size_round_trip_through_text_and_storage() {
-        let values = [0, 1, -1, BASE, -BASE, BASE - 1, i64::MAX.into(), i128::MAX, i128::MIN];
+        let values = [
+            0,
+            1,
+            -1,
+            LOW_PART_MODULUS,
+            -LOW_PART_MODULUS,
+            LOW_PART_MODULUS - 1,
+            i64::MAX.into(),
+            i128::MAX,
+            i128::MIN,
+        ];
         for (one, other) in values.into_iter().flat_map(|one| values.map(|other| (one, other))) {
             let [first, second] = [one, other].map(|units| MinorUnits::from(Quantity::new(units)));
             let sum = first + second;

@@ -15,19 +15,19 @@ use crate::{AssetType, Contract, EventKind, Leg, LogTime, OutcomeRecord, Party, 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventSource {
     /// The transaction declares the event explicitly, through a reference or terms.
-    Declared,
+    DeclaredByTransaction,
     /// A payment or issue without a reference, inferred from the parties' net changes.
-    Inferred,
+    InferredFromBalances,
     /// The event is a redemption, which reduces the asset's supply. Its leg lists the holder as both payer and
     /// receiver.
     Redemption,
     /// A change to one party's balance that cannot be attributed to a counterparty. The event has no legs.
-    Unattributed,
+    UnattributedChange,
 }
 
 /// A change to a party's free or locked balance of one asset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Change {
+pub struct BalanceChange {
     /// The party whose balance changes.
     pub party: Party,
     /// The asset whose balance changes.
@@ -40,7 +40,7 @@ pub struct Change {
 
 /// A settlement event with the balance changes that it caused.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ChangeEvent {
+pub struct BalanceChangeEvent {
     /// The settlement event. Within a transaction, derived events are numbered after the explicitly declared events.
     pub event: SettlementEvent,
     /// Whether the event was declared by its transaction or derived from balance changes.
@@ -48,26 +48,27 @@ pub struct ChangeEvent {
     /// The parties that the event involves, in ascending order.
     pub parties: Vec<Party>,
     /// The balance changes that the event caused.
-    pub changes: Vec<Change>,
+    pub changes: Vec<BalanceChange>,
 }
 
 impl EventSource {
     /// All variants of [`EventSource`].
-    pub const ALL: [Self; 4] = [Self::Declared, Self::Inferred, Self::Redemption, Self::Unattributed];
+    pub const ALL: [Self; 4] =
+        [Self::DeclaredByTransaction, Self::InferredFromBalances, Self::Redemption, Self::UnattributedChange];
 
     /// Returns the event source's name in the wire format, such as `"inferred"`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Declared => "stated",
-            Self::Inferred => "inferred",
+            Self::DeclaredByTransaction => "stated",
+            Self::InferredFromBalances => "inferred",
             Self::Redemption => "redemption",
-            Self::Unattributed => "other",
+            Self::UnattributedChange => "other",
         }
     }
 }
 
-impl Change {
+impl BalanceChange {
     /// Returns this change as free and locked amounts at time `now`. Funds whose lock has expired count as free.
     #[must_use]
     pub fn balance_change_at(&self, now: LogTime) -> AssetBalance {
@@ -85,7 +86,7 @@ impl Change {
     }
 }
 
-impl ChangeEvent {
+impl BalanceChangeEvent {
     /// Adds parties that the event concerns, such as the counterparties of a withdrawal.
     pub fn add_parties(&mut self, parties: impl IntoIterator<Item = Party>) {
         self.parties.extend(parties);
@@ -101,7 +102,7 @@ impl ChangeEvent {
         Self { event: self.event.clone(), source: self.source, parties, changes }
     }
 
-    fn new(event: SettlementEvent, source: EventSource, changes: Vec<Change>) -> Self {
+    fn new(event: SettlementEvent, source: EventSource, changes: Vec<BalanceChange>) -> Self {
         let parties = event.parties().chain(changes.iter().map(|change| change.party)).collect();
         let mut new = Self { event, source, parties, changes };
         new.add_parties([]);
@@ -116,7 +117,7 @@ pub fn derive_change_events(
     created: &[LiveOutput],
     consumed: impl IntoIterator<Item = (LiveOutput, Sequence)>,
     stated: &[SettlementEvent],
-) -> Vec<ChangeEvent> {
+) -> Vec<BalanceChangeEvent> {
     let mut transactions: BTreeMap<_, _> =
         records.iter().map(|record| (record.sequence, TransactionEffect::default())).collect();
     let mut add = |sequence, output: &LiveOutput, is_created| {
@@ -130,7 +131,7 @@ pub fn derive_change_events(
     for event in stated {
         transactions.entry(event.sequence).and_modify(|effect| effect.declared_events.push(event));
     }
-    let mut events = Vec::<ChangeEvent>::with_capacity(stated.len());
+    let mut events = Vec::<BalanceChangeEvent>::with_capacity(stated.len());
     for event in records.iter().zip(transactions.into_values()).flat_map(|(record, effect)| effect.into_events(record))
     {
         match events.last_mut().filter(|payment| is_reference_for_redemption(payment, &event)) {
@@ -146,9 +147,9 @@ pub fn derive_change_events(
 
 /// Whether `payment` exists only to attach a reference to the redemption `next`. A redemption cannot carry a reference,
 /// so the issuer first pays itself with the reference and then redeems that amount in the next transaction.
-fn is_reference_for_redemption(payment: &ChangeEvent, next: &ChangeEvent) -> bool {
+fn is_reference_for_redemption(payment: &BalanceChangeEvent, next: &BalanceChangeEvent) -> bool {
     (payment.source, payment.event.kind, next.source)
-        == (EventSource::Declared, EventKind::Paid, EventSource::Redemption)
+        == (EventSource::DeclaredByTransaction, EventKind::Paid, EventSource::Redemption)
         && payment.event.sequence.plus(1) == next.event.sequence
         && payment.event.legs == next.event.legs
 }
@@ -166,20 +167,20 @@ struct TransactionEffect<'a> {
 
 impl TransactionEffect<'_> {
     fn add_output(&mut self, contract: &Contract, is_created: bool) {
-        self.effects_by_party.entry(contract.holder()).or_default().0.add(contract, is_created);
+        self.effects_by_party.entry(contract.holder()).or_default().0.add_output(contract, is_created);
         if matches!(contract, Contract::Allocation(locked) if locked.payer != locked.return_to) {
             self.assets_excluded_from_inference.insert(contract.asset());
         }
     }
 
-    fn into_events(mut self, record: &OutcomeRecord) -> Vec<ChangeEvent> {
+    fn into_events(mut self, record: &OutcomeRecord) -> Vec<BalanceChangeEvent> {
         let mut events = Vec::with_capacity(self.declared_events.len());
         for stated in self.declared_events {
-            let event = ChangeEvent::new(stated.clone(), EventSource::Declared, Vec::new());
+            let event = BalanceChangeEvent::new(stated.clone(), EventSource::DeclaredByTransaction, Vec::new());
             event.parties.iter().for_each(|party| self.effects_by_party.entry(*party).or_default().1.push(stated));
             events.push(event);
         }
-        let mut unexplained_changes = BTreeMap::<AssetType, Vec<Change>>::new();
+        let mut unexplained_changes = BTreeMap::<AssetType, Vec<BalanceChange>>::new();
         for (party, (effect, party_items)) in self.effects_by_party {
             let contents: Vec<_> =
                 party_items.iter().map(|event| (event.kind, event.terms, event.legs.as_slice())).collect();
@@ -189,7 +190,7 @@ impl TransactionEffect<'_> {
                     .and_then(|(index, _)| events.get_mut(usize::from(party_items.get(index)?.number)));
                 event
                     .map_or_else(|| unexplained_changes.entry(movement.asset).or_default(), |event| &mut event.changes)
-                    .extend(Change::from_movement(party, &movement));
+                    .extend(BalanceChange::from_movement(party, &movement));
             }
         }
         for (asset, changes) in
@@ -198,45 +199,48 @@ impl TransactionEffect<'_> {
             let unattributed_events = || {
                 let by_party = changes.chunk_by(|one, next| one.party == next.party);
                 by_party
-                    .map(|party_items| (EventSource::Unattributed, EventKind::Paid, None, party_items.to_vec()))
+                    .map(|party_items| (EventSource::UnattributedChange, EventKind::Paid, None, party_items.to_vec()))
                     .collect()
             };
             for (source, kind, leg, changes) in infer_events(&changes)
                 .filter(|_| !self.assets_excluded_from_inference.contains(&asset))
                 .unwrap_or_else(unattributed_events)
             {
-                let blank = SettlementEvent::empty(record.transaction, record.sequence, kind);
+                let blank = SettlementEvent::without_details(record.transaction, record.sequence, kind);
                 let event = SettlementEvent { number: index_to_u16(events.len()), legs: Vec::from_iter(leg), ..blank };
-                events.push(ChangeEvent::new(event, source, changes));
+                events.push(BalanceChangeEvent::new(event, source, changes));
             }
         }
         events
     }
 }
 
-type DerivedEvent = (EventSource, EventKind, Option<Leg>, Vec<Change>);
+type DerivedEvent = (EventSource, EventKind, Option<Leg>, Vec<BalanceChange>);
 
 /// Interprets the net changes of one asset as issues, as redemptions, or as payments by a single party. Assets are
 /// conserved, so the net total equals the change in supply.
-fn infer_events(changes: &[Change]) -> Option<Vec<DerivedEvent>> {
-    let (gains, losses): (Vec<Change>, Vec<Change>) = changes.iter().partition(|it| it.units > MinorUnits::ZERO);
-    let derive = |source, kind, payer, change: &Change, changes| {
+fn infer_events(changes: &[BalanceChange]) -> Option<Vec<DerivedEvent>> {
+    let (gains, losses): (Vec<BalanceChange>, Vec<BalanceChange>) =
+        changes.iter().partition(|it| it.units > MinorUnits::ZERO);
+    let derive = |source, kind, payer, change: &BalanceChange, changes| {
         let quantity = Quantity::new(change.units.to_i128()?.checked_abs()?);
         Some((source, kind, Some(Leg { payer, receiver: change.party, asset: change.asset, quantity }), changes))
     };
     match losses.as_slice() {
         [] => gains
             .iter()
-            .map(|it| derive(EventSource::Inferred, EventKind::Issued, it.asset.issuer, it, vec![*it]))
+            .map(|it| derive(EventSource::InferredFromBalances, EventKind::Issued, it.asset.issuer, it, vec![*it]))
             .collect(),
         _ if gains.is_empty() => {
             losses.iter().map(|it| derive(EventSource::Redemption, EventKind::Paid, it.party, it, vec![*it])).collect()
         }
         [loss] if gains.iter().fold(loss.units, |sum, it| sum + it.units) == MinorUnits::ZERO => {
-            let debit_and_credit = |gain: &Change| vec![Change { units: -gain.units, ..*loss }, *gain];
+            let debit_and_credit = |gain: &BalanceChange| vec![BalanceChange { units: -gain.units, ..*loss }, *gain];
             gains
                 .iter()
-                .map(|it| derive(EventSource::Inferred, EventKind::Paid, loss.party, it, debit_and_credit(it)))
+                .map(|it| {
+                    derive(EventSource::InferredFromBalances, EventKind::Paid, loss.party, it, debit_and_credit(it))
+                })
                 .collect()
         }
         _ => None,

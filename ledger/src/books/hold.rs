@@ -23,7 +23,7 @@ pub fn hold_marker_leg(receiver: Party) -> Leg {
 
 /// Returns the payment leg if `legs` form a hold (a payment that only its receiver can capture), and `None` otherwise.
 #[must_use]
-pub fn held_payment(legs: &[Leg]) -> Option<&Leg> {
+pub fn payment_leg_of_hold(legs: &[Leg]) -> Option<&Leg> {
     let [payment, marker] = legs else { return None };
     (marker.receiver == HOLD_MARKER_BURN_ADDRESS && *marker == hold_marker_leg(payment.receiver)).then_some(payment)
 }
@@ -32,5 +32,5 @@ pub fn held_payment(legs: &[Leg]) -> Option<&Leg> {
 /// unchanged.
 #[must_use]
 pub fn without_hold_marker_leg(legs: &[Leg]) -> &[Leg] {
-    held_payment(legs).map_or(legs, std::slice::from_ref)
+    payment_leg_of_hold(legs).map_or(legs, std::slice::from_ref)
 }

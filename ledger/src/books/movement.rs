@@ -51,7 +51,7 @@ pub struct PartyEffect {
 
 impl PartyEffect {
     /// Adds an output that was created or consumed.
-    pub fn add(&mut self, contract: &Contract, is_created: bool) {
+    pub fn add_output(&mut self, contract: &Contract, is_created: bool) {
         let value = match contract {
             Contract::Position(position) => AssetBalance::from_free(position.quantity.into()),
             Contract::Allocation(allocation) => {

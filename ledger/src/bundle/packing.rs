@@ -16,8 +16,9 @@ use super::BundleFault;
 use crate::limits::Limits;
 
 /// The version byte that starts a compressed bundle.
-const VERSION: u8 = 2;
-const _: () = assert!(VERSION != super::VERSION, "the first byte tells packed bundles from others");
+const PACKED_FORMAT_VERSION: u8 = 2;
+const _: () =
+    assert!(PACKED_FORMAT_VERSION != super::FORMAT_VERSION, "the first byte tells packed bundles from others");
 /// The size of a compressed bundle's header: one version byte and four length bytes.
 const HEADER_BYTES: usize = 5;
 
@@ -27,7 +28,7 @@ pub fn pack(bundle: &[u8]) -> Option<Vec<u8>> {
     let [first, second, third, fourth] = u32::try_from(bundle.len()).ok()?.to_le_bytes();
     let mut packed = vec![0; HEADER_BYTES.saturating_add(get_maximum_output_size(bundle.len()))];
     let (header, block) = packed.split_first_chunk_mut::<HEADER_BYTES>()?;
-    *header = [VERSION, first, second, third, fourth];
+    *header = [PACKED_FORMAT_VERSION, first, second, third, fourth];
     let length = compress_into(bundle, block).ok()?.saturating_add(HEADER_BYTES);
     packed.truncate(length);
     // Release the spare capacity, because the buffer was sized for the worst case and is long-lived.
@@ -38,7 +39,7 @@ pub fn pack(bundle: &[u8]) -> Option<Vec<u8>> {
 /// Whether `bytes` start with the version byte of a compressed bundle.
 #[must_use]
 pub const fn is_packed(bytes: &[u8]) -> bool {
-    matches!(bytes, [VERSION, ..])
+    matches!(bytes, [PACKED_FORMAT_VERSION, ..])
 }
 
 /// Returns the bundle's uncompressed size in bytes, whether or not `bytes` is compressed.
@@ -71,7 +72,7 @@ const CORRUPTION_FAULT: BundleFault = BundleFault::Malformed("the packed bundle 
 /// Splits a compressed bundle into its uncompressed length and its LZ4 block. Returns `None` if `bytes` is not a
 /// compressed bundle.
 fn parse_header(bytes: &[u8]) -> Option<(usize, &[u8])> {
-    let ([VERSION, length @ ..], block) = bytes.split_first_chunk::<HEADER_BYTES>()? else { return None };
+    let ([PACKED_FORMAT_VERSION, length @ ..], block) = bytes.split_first_chunk::<HEADER_BYTES>()? else { return None };
     Some((usize::try_from(u32::from_le_bytes(*length)).ok()?, block))
 }
 

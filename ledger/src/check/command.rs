@@ -19,7 +19,7 @@ pub(super) fn check_count_limits(command: &Command, limits: &Limits) -> Result<(
     }
 }
 
-pub(super) fn check(command: &Command, signers: &[Party]) -> Result<(), Rejection> {
+pub(super) fn check_command(command: &Command, signers: &[Party]) -> Result<(), Rejection> {
     let legs = command_legs(command);
     for (position, leg) in legs.iter().enumerate() {
         require_signer(signers, &leg.payer, position)?;

@@ -38,7 +38,7 @@ pub(super) fn check_not_empty(movements: &Movements) -> Result<(), Rejection> {
 
 /// Checks the stateless rules for a transaction's inputs, outputs, terms and supply changes. The caller must have
 /// checked the count limits and the signer list first. `id` is the transaction's id.
-pub(super) fn check(movements: &Movements, body: &Body, id: &TransactionId) -> Result<(), Rejection> {
+pub(super) fn check_movements(movements: &Movements, body: &Body, id: &TransactionId) -> Result<(), Rejection> {
     let Body { signers, notes, .. } = body;
     let context =
         ValidationContext { movements, signers, notes, terms: TransactionTerms::from_movements(movements, id) };

@@ -10,7 +10,7 @@ use crate::transaction::{Body, Command, Intent, TermsAction};
 
 use super::index_to_u16;
 
-pub(super) fn check(body: &Body) -> Result<(), Rejection> {
+pub(super) fn check_notes(body: &Body) -> Result<(), Rejection> {
     let mut seen_ids = BTreeSet::new();
     for (position, note) in body.notes.iter().enumerate() {
         let is_valid = match note {

@@ -75,14 +75,16 @@ impl BorshSerialize for GovernedSettings {
         let Self { incarnation, governors, voters, validators, provers, keep_history_ms, keep_references_ms, .. } =
             self;
         let mut provers = provers.clone();
-        provers.keys.extend(self.prunes_unattested.then(|| PRUNE_UNATTESTED_SETTING.encode_as_key()));
+        provers.keys.extend(self.prunes_unattested.then(|| PRUNE_UNATTESTED_SETTING.encode_as_dummy_public_key()));
         // Encode the archive and proof gap settings (added in protocol 12) as dummy validator keys. This does not
         // affect the trust file fingerprint that older releases compute, which excludes validator keys.
         let mut validators = validators.clone();
-        validators.keys.extend(self.waits_for_archive.then(|| Setting::PruneUnarchived(false).encode_as_key()));
         validators
             .keys
-            .extend(Setting::gap_acknowledgements(&self.acknowledged_gaps).map(|setting| setting.encode_as_key()));
+            .extend(self.waits_for_archive.then(|| Setting::PruneUnarchived(false).encode_as_dummy_public_key()));
+        validators.keys.extend(
+            Setting::gap_acknowledgements(&self.acknowledged_gaps).map(|setting| setting.encode_as_dummy_public_key()),
+        );
         let protocol_byte = self.protocol.number() | if self.is_private { PRIVATE_LEDGER_BIT } else { 0 };
         (
             incarnation,
@@ -109,8 +111,8 @@ impl BorshDeserialize for GovernedSettings {
             Protocol::try_from_slice(&[protocol_byte & !PRIVATE_LEDGER_BIT])?,
             protocol_byte & PRIVATE_LEDGER_BIT != 0,
         );
-        let prunes_unattested =
-            protocol >= Protocol::PRUNING_WAITS && provers.keys.remove(&PRUNE_UNATTESTED_SETTING.encode_as_key());
+        let prunes_unattested = protocol >= Protocol::PRUNING_WAITS
+            && provers.keys.remove(&PRUNE_UNATTESTED_SETTING.encode_as_dummy_public_key());
         let (mut waits_for_archive, mut acknowledged_gaps) = (false, BatchSet::default());
         validators.keys.retain(|key| {
             match Setting::of(&ConfigurationChange::RemoveProvers(vec![*key])).filter(|it| protocol >= it.protocol()) {

@@ -23,7 +23,7 @@ impl ProofPlan {
     /// Plans the inclusion proof of leaf `index` in a tree of `size` leaves. Returns `None` if `index` is out of range.
     #[must_use]
     pub fn inclusion(index: u64, size: u64) -> Option<Self> {
-        (index < size).then(|| Self(inclusion_path(index, size).into_iter().map(|it| it.leaves).collect()))
+        (index < size).then(|| Self(inclusion_path(index, size).into_iter().map(|it| it.leaf_range).collect()))
     }
 
     /// Plans the consistency proof between two tree sizes, with the old and new roots appended. Returns `None` if
@@ -31,9 +31,9 @@ impl ProofPlan {
     #[must_use]
     pub fn consistency(old_size: u64, new_size: u64) -> Option<Self> {
         let path = (1..=new_size).contains(&old_size).then(|| consistency_path(old_size, new_size));
-        let nodes = path
-            .into_iter()
-            .flat_map(|it| it.starting_subtree.into_iter().chain(it.siblings.into_iter().map(|it| it.leaves)));
+        let nodes = path.into_iter().flat_map(|it| {
+            it.starting_subtree_leaf_range.into_iter().chain(it.siblings.into_iter().map(|it| it.leaf_range))
+        });
         (old_size <= new_size).then(|| Self(nodes.chain([0..old_size, 0..new_size]).collect()))
     }
 

@@ -52,7 +52,7 @@ pub enum LogFault<E> {
 #[derive(Debug)]
 pub struct LogReader<'a, S> {
     log: &'a MerkleLog,
-    source: &'a S,
+    tile_source: &'a S,
     tile_cache: BTreeMap<TileId, TileNodes>,
 }
 
@@ -104,7 +104,7 @@ impl MerkleLog {
 
 impl<'a, S: TileSource> LogReader<'a, S> {
     fn new(log: &'a MerkleLog, source: &'a S) -> Self {
-        Self { log, source, tile_cache: BTreeMap::new() }
+        Self { log, tile_source: source, tile_cache: BTreeMap::new() }
     }
 
     /// Proof that leaf `index` is in the tree of the first `tree_size` leaves, for `verify_inclusion`.
@@ -113,12 +113,12 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     ///
     /// Fails if `tree_size` exceeds the log's size, `index` is outside the tree, or a tile cannot be read.
     pub fn inclusion_proof(&mut self, index: u64, tree_size: u64) -> Result<Vec<Hash>, LogFault<S::Error>> {
-        self.check_size(tree_size)?;
+        self.check_tree_size_in_range(tree_size)?;
         if index >= tree_size {
             return Err(LogFault::IndexOutOfRange { index, size: tree_size });
         }
         let siblings = inclusion_path(index, tree_size);
-        siblings.into_iter().map(|sibling| self.range_hash(sibling.leaves)).collect()
+        siblings.into_iter().map(|sibling| self.range_hash(sibling.leaf_range)).collect()
     }
 
     /// Proof that the tree of `new_size` leaves extends that of `old_size`, for `verify_consistency`. Empty
@@ -128,7 +128,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     ///
     /// Fails if `new_size` exceeds the log's size, `old_size` exceeds `new_size`, or a tile cannot be read.
     pub fn consistency_proof(&mut self, old_size: u64, new_size: u64) -> Result<Vec<Hash>, LogFault<S::Error>> {
-        self.check_size(new_size)?;
+        self.check_tree_size_in_range(new_size)?;
         if old_size > new_size {
             return Err(LogFault::SizesReversed { old_size, new_size });
         }
@@ -136,8 +136,8 @@ impl<'a, S: TileSource> LogReader<'a, S> {
             return Ok(Vec::new());
         }
         let path = consistency_path(old_size, new_size);
-        let siblings = path.siblings.into_iter().map(|sibling| sibling.leaves);
-        path.starting_subtree.into_iter().chain(siblings).map(|leaves| self.range_hash(leaves)).collect()
+        let siblings = path.siblings.into_iter().map(|sibling| sibling.leaf_range);
+        path.starting_subtree_leaf_range.into_iter().chain(siblings).map(|leaves| self.range_hash(leaves)).collect()
     }
 
     /// The root of the first `tree_size` leaves.
@@ -146,7 +146,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     ///
     /// Fails if `tree_size` exceeds the log's size, or a tile cannot be read.
     pub fn root_at(&mut self, tree_size: u64) -> Result<Hash, LogFault<S::Error>> {
-        self.check_size(tree_size)?;
+        self.check_tree_size_in_range(tree_size)?;
         if tree_size == 0 {
             return Ok(empty_root());
         }
@@ -160,11 +160,11 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     /// Fails if the subtree extends beyond the end of the log, or a tile cannot be read.
     #[doc(hidden)]
     pub fn subtree_root(&mut self, subtree: Subtree) -> Result<Hash, LogFault<S::Error>> {
-        self.check_size(subtree.leaves().map_or(u64::MAX, |leaves| leaves.end))?;
+        self.check_tree_size_in_range(subtree.leaf_range().map_or(u64::MAX, |leaves| leaves.end))?;
         self.subtree_hash(subtree)
     }
 
-    fn check_size(&self, requested: u64) -> Result<(), LogFault<S::Error>> {
+    fn check_tree_size_in_range(&self, requested: u64) -> Result<(), LogFault<S::Error>> {
         let size = self.log.size();
         if requested > size {
             return Err(LogFault::SizeOutOfRange { requested, size });
@@ -198,7 +198,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
         if let Some(hashes) = self.log.partial_tile(id) {
             return Ok(TileNodes::new(hashes.to_vec()));
         }
-        let stored_tile = self.source.tile(id).map_err(LogFault::Source)?;
+        let stored_tile = self.tile_source.tile(id).map_err(LogFault::Source)?;
         let stored_tile = stored_tile.ok_or(LogFault::TileMissing(id))?;
         let hashes = tile::decode(stored_tile.as_ref()).ok_or(LogFault::TileCorrupt(id))?;
         let tile = TileNodes::new(hashes);

@@ -18,7 +18,7 @@ pub struct Subtree {
 impl Subtree {
     /// Returns the range of leaf indices that the subtree covers, or `None` if the range overflows `u64`.
     #[must_use]
-    pub fn leaves(self) -> Option<Range<u64>> {
+    pub fn leaf_range(self) -> Option<Range<u64>> {
         let length = 1_u64.checked_shl(self.height)?;
         let start = self.index.checked_mul(length)?;
         Some(start..start.checked_add(length)?)
@@ -36,7 +36,7 @@ pub(super) enum Side {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Sibling {
     pub(super) side: Side,
-    pub(super) leaves: Range<u64>,
+    pub(super) leaf_range: Range<u64>,
 }
 
 /// The nodes of a consistency proof, in the proof's order.
@@ -44,7 +44,7 @@ pub(super) struct Sibling {
 pub(super) struct ConsistencyPath {
     /// The leaf range of the old tree's last complete subtree, whose hash comes first in the proof. `None` if that
     /// subtree is the whole old tree, because the verifier already knows the old root.
-    pub(super) starting_subtree: Option<Range<u64>>,
+    pub(super) starting_subtree_leaf_range: Option<Range<u64>>,
     /// The siblings on the path from the old tree's last complete subtree to the root of the new tree.
     pub(super) siblings: Vec<Sibling>,
 }
@@ -82,7 +82,7 @@ pub(super) fn consistency_path(old_size: u64, new_size: u64) -> ConsistencyPath 
     }
     siblings.reverse();
     let seed = (node.start != 0).then_some(node);
-    ConsistencyPath { starting_subtree: seed, siblings }
+    ConsistencyPath { starting_subtree_leaf_range: seed, siblings }
 }
 
 /// Narrows `node` to the child that contains `leaf`, and returns the other child. `node` must cover at least two
@@ -92,11 +92,11 @@ fn descend_towards_leaf(node: &mut Range<u64>, leaf: u64) -> Sibling {
     if leaf < middle {
         let leaves = middle..node.end;
         node.end = middle;
-        Sibling { side: Side::Right, leaves }
+        Sibling { side: Side::Right, leaf_range: leaves }
     } else {
         let leaves = node.start..middle;
         node.start = middle;
-        Sibling { side: Side::Left, leaves }
+        Sibling { side: Side::Left, leaf_range: leaves }
     }
 }
 

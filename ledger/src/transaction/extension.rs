@@ -91,7 +91,7 @@ impl ReceivedTransaction {
         };
         match authorizations.iter().map(founding_key_signature).collect() {
             Some(signatures) => Self::encode(Transaction { body, signatures }),
-            None => Self::encode_extended(body, Extension::Authorizations(authorizations)),
+            None => Self::encode_with_extension(body, Extension::Authorizations(authorizations)),
         }
     }
 
@@ -104,14 +104,14 @@ impl ReceivedTransaction {
         nonce: u64,
     ) -> (Self, Vec<u8>) {
         let body = policy_change_body(signed.change.cluster, group, valid_until, nonce);
-        Self::encode_extended(body, Extension::PolicyChange(Box::new(signed)))
+        Self::encode_with_extension(body, Extension::PolicyChange(Box::new(signed)))
     }
 
-    fn encode_extended(body: Body, extension: Extension) -> (Self, Vec<u8>) {
+    fn encode_with_extension(body: Body, extension: Extension) -> (Self, Vec<u8>) {
         let (Self { transaction, id, .. }, mut bytes) = Self::encode(Transaction { body, signatures: Vec::new() });
         append_canonical_bytes(&mut bytes, &extension);
         let id = extension.transaction_id(id);
-        (Self { transaction, policy_extension: Some(extension), id, encoded_bytes: bytes.len() }, bytes)
+        (Self { transaction, policy_extension: Some(extension), id, encoded_size_bytes: bytes.len() }, bytes)
     }
 
     /// Whether the transaction is signed under a signing policy or contains a policy change. If so, its signatures are
@@ -147,10 +147,10 @@ impl ReceivedTransaction {
     pub fn authorizations(&self) -> impl Iterator<Item = Cow<'_, Authorization>> {
         let founding_key_authorizations =
             self.transaction.signatures.iter().map(|signature| Cow::Owned(Authorization::FoundingKey(*signature)));
-        founding_key_authorizations.chain(self.extended_authorizations().iter().map(Cow::Borrowed))
+        founding_key_authorizations.chain(self.authorizations_in_extension().iter().map(Cow::Borrowed))
     }
 
-    fn extended_authorizations(&self) -> &[Authorization] {
+    fn authorizations_in_extension(&self) -> &[Authorization] {
         match &self.policy_extension {
             Some(Extension::Authorizations(authorizations)) => authorizations,
             Some(Extension::PolicyChange(_)) | None => &[],
@@ -178,7 +178,7 @@ impl ReceivedTransaction {
             message,
             signature,
         });
-        let extension_signatures = body.signers.iter().zip(self.extended_authorizations()).enumerate();
+        let extension_signatures = body.signers.iter().zip(self.authorizations_in_extension()).enumerate();
         let extension_signatures = extension_signatures.flat_map(|(index, (party, authorization))| {
             authorization
                 .signatures_to_verify(&self.id, body.atomic.as_ref(), party)

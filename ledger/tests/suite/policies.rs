@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ledger::apply::{
-    AdmittedBundle, BatchContext, DecodedBundle, MemberResult, PolicyRefusal, PolicyTable, apply_with_policies,
+    AdmittedBundle, BatchContext, DecodedBundle, MemberResult, PolicyRefusal, PolicyTable, apply_bundle_with_policies,
 };
 use ledger::bundle::BundleBuilder;
 use ledger::check::check_submissions;
@@ -56,7 +56,7 @@ impl Ledger {
     }
 
     fn policy_id(&self) -> Option<PolicyId> {
-        self.policies.states.get(&party("alice")).map(|state| state.id)
+        self.policies.states_by_party.get(&party("alice")).map(|state| state.id)
     }
 
     fn size(&self) -> u64 {
@@ -96,16 +96,16 @@ impl Ledger {
         };
         let run = |threads: &dyn Parallel| {
             let decoded = DecodedBundle::decode(&admitted, threads, context.protocol);
-            apply_with_policies(&self.state, &self.policies, threads, &context, &decoded).unwrap()
+            apply_bundle_with_policies(&self.state, &self.policies, threads, &context, &decoded).unwrap()
         };
         assert_eq!(run(&Serial), run(&ShuffledExecutor));
         let (effects, policies) = run(&Serial);
         assert!(effects.records.iter().all(|record| record.outcome.is_committed()));
         if !effects.records.is_empty() {
-            self.policies.advance(self.now, &policies.records);
+            self.policies.apply_batch(self.now, &policies.records);
         }
         self.state.outcomes.extend(effects.records.into_iter().map(|it| (it.transaction, (it.sequence, it.outcome))));
-        let submit_result = |(member, result)| match (result, policies.refusals.get(&member)) {
+        let submit_result = |(member, result)| match (result, policies.refusals_by_transaction_index.get(&member)) {
             (MemberResult::Sequenced(_), _) => Committed,
             (MemberResult::Duplicate { .. }, _) => Duplicate,
             (_, Some(refusal)) => Refused(refusal.clone()),
@@ -176,11 +176,11 @@ fn policy_change_transaction(
 }
 
 fn unauthorized(fault: AuthorizationFault) -> SubmitResult {
-    Refused(PolicyRefusal::Signer { party: party("alice"), fault })
+    Refused(PolicyRefusal::UnauthorisedSigner { party: party("alice"), fault })
 }
 
 fn change_refused(refusal: ChangeRefusal) -> SubmitResult {
-    Refused(PolicyRefusal::Change(refusal))
+    Refused(PolicyRefusal::InvalidPolicyChange(refusal))
 }
 
 #[test]
@@ -250,7 +250,12 @@ fn a_group_with_an_unauthorized_member_is_not_sequenced() {
         |policy| Vec::from(bodies.clone().map(|body| signed_transaction(&Body { atomic, ..body }, policy, "a")));
     assert_eq!(
         ledger.apply(&[group(None), group(ledger.policy_id())]),
-        [Refused(PolicyRefusal::GroupMember(1)), unauthorized(AuthorizationFault::RetiredKeys), Committed, Committed]
+        [
+            Refused(PolicyRefusal::UnauthorisedGroupMember(1)),
+            unauthorized(AuthorizationFault::RetiredKeys),
+            Committed,
+            Committed
+        ]
     );
 }
 
@@ -384,8 +389,9 @@ fn a_read_credential_is_valid_only_under_the_policy_that_it_names() {
     assert!(all.iter().all(|it| it.signature_to_verify().is_valid() && it.to_string().parse() == Ok(*it)));
     assert_eq!(all.map(|it| it.to_string().len()), [304, 450, 452, 450]);
     assert_eq!(all.map(|it| it.is_signer_authorized(None)), [true, false, false, false]);
-    let current =
-        |ledger: &Ledger| all.map(|it| it.is_signer_authorized(Some(&ledger.policies.states[&party("alice")])));
+    let current = |ledger: &Ledger| {
+        all.map(|it| it.is_signer_authorized(Some(&ledger.policies.states_by_party[&party("alice")])))
+    };
     assert_eq!(current(&ledger), [false, true, true, false]);
     assert_eq!(ledger.change_policy(PolicyAction::Set(policy), "a"), Committed);
     assert_eq!(current(&ledger), [false; 4]);

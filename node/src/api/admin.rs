@@ -23,11 +23,11 @@ use crate::peers::JoiningNodeCompatibility;
 use crate::replica::Replica;
 
 /// The time limit for a membership or configuration change.
-pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const CLUSTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between two checks for a leader.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for a learner to report its applied index.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const LEARNER_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for an election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -60,7 +60,7 @@ pub enum MemberChangeResult {
 
 /// The operations that edit a key set, so that validators and provers can share the same code. Also contains the
 /// threshold's name for operator messages.
-struct KeySetOperations {
+struct KeySetChangeConstructors {
     add_keys: fn(Vec<Party>) -> ConfigurationChange,
     set_threshold: fn(u16) -> ConfigurationChange,
     remove_keys: fn(Vec<Party>) -> ConfigurationChange,
@@ -101,7 +101,7 @@ impl Api {
         self.require_initialized()?;
         let replica = self.replica()?;
         let sequencer = replica.sequencer();
-        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let deadline = Instant::now() + CLUSTER_CHANGE_TIMEOUT;
         loop {
             if let Some(leader) = remote_leader(sequencer).await? {
                 return Ok(MemberChangeResult::Redirect(leader));
@@ -111,7 +111,7 @@ impl Api {
                 return step_down(replica).await;
             }
             let result = timeout_at(deadline, apply_member_change(self, replica, change)).await;
-            match result.unwrap_or_else(|elapsed| Err(MemberFault::Unknown(elapsed.to_string()))) {
+            match result.unwrap_or_else(|elapsed| Err(MemberFault::OutcomeUnknown(elapsed.to_string()))) {
                 Ok(summary) => return Ok(MemberChangeResult::Applied(summary)),
                 Err(MemberFault::NotLeader { leader: Some(leader) }) => {
                     return Ok(MemberChangeResult::Redirect(leader));
@@ -152,13 +152,13 @@ impl Api {
         self.require_initialized()?;
         self.await_freshness(Consistency::Linearizable).await?;
         let set = self.validator_set()?;
-        let kind = KeySetOperations {
+        let kind = KeySetChangeConstructors {
             add_keys: ConfigurationChange::AddValidators,
             set_threshold: ConfigurationChange::RequireCertificates,
             remove_keys: ConfigurationChange::RemoveValidators,
             threshold_label: "certificates required",
         };
-        self.change_keys(
+        self.commit_key_set_change(
             &kind,
             &set.keys,
             set.required,
@@ -180,7 +180,7 @@ impl Api {
             let shortest = humantime::format_duration(Duration::from_millis(KEEP_HISTORY_MS_MIN));
             return Err(Problem::bad_request("keep_ms", format!("is below {shortest}")));
         }
-        self.ensure_setting(ConfigurationChange::KeepHistory(keep_ms)).await?;
+        self.ensure_setting_committed(ConfigurationChange::KeepHistory(keep_ms)).await?;
         let retention_text = keep.map_or("ever".to_owned(), |keep| humantime::format_duration(keep).to_string());
         let limits = self.replica()?.state().limits();
         let valid = Duration::from_millis(limits.validity_ms_max.min(keep_ms.unwrap_or(u64::MAX)));
@@ -201,13 +201,13 @@ impl Api {
         self.require_initialized()?;
         self.await_freshness(Consistency::Linearizable).await?;
         let set = self.replica()?.state().configuration().provers;
-        let kind = KeySetOperations {
+        let kind = KeySetChangeConstructors {
             add_keys: ConfigurationChange::AddProvers,
             set_threshold: ConfigurationChange::RequireProvers,
             remove_keys: ConfigurationChange::RemoveProvers,
             threshold_label: "must agree",
         };
-        self.change_keys(
+        self.commit_key_set_change(
             &kind,
             &set.keys,
             set.required,
@@ -218,9 +218,9 @@ impl Api {
 
     /// Applies a change to the validator or prover keys, and returns a summary. Keys are added first and removed last,
     /// so that the threshold can be met at every step.
-    async fn change_keys(
+    async fn commit_key_set_change(
         &self,
-        kind: &KeySetOperations,
+        kind: &KeySetChangeConstructors,
         keys: &BTreeSet<Party>,
         required: u16,
         change: KeySetChange,
@@ -251,9 +251,9 @@ impl Api {
     }
 
     /// Commits a change that sets a configuration value. Succeeds if the value is already set.
-    pub(super) async fn ensure_setting(&self, change: ConfigurationChange) -> Result<(), Problem> {
+    pub(super) async fn ensure_setting_committed(&self, change: ConfigurationChange) -> Result<(), Problem> {
         self.refuse_unsigned_change()?;
-        match self.replica()?.configure(change, Instant::now() + CHANGE_TIMEOUT).await {
+        match self.replica()?.configure(change, Instant::now() + CLUSTER_CHANGE_TIMEOUT).await {
             Ok(()) => Ok(()),
             // The value may already be set, or governors may have been appointed concurrently and blocked the change.
             // Check for governors again before reporting success.
@@ -268,7 +268,7 @@ impl Api {
     pub(super) async fn commit_configuration_change(&self, change: ConfigurationChange) -> Result<(), Problem> {
         self.refuse_if_clock_jumped()?;
         self.refuse_unsigned_change()?;
-        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let deadline = Instant::now() + CLUSTER_CHANGE_TIMEOUT;
         self.replica()?.configure(change, deadline).await.map_err(|fault| faults::from_configure_fault(&fault))
     }
 }
@@ -362,7 +362,7 @@ async fn check_new_member_history(
             "belongs to another ledger. Start it with --cluster {} and a new, empty data directory",
             api.info().cluster_name
         ),
-        JoiningNodeCompatibility::OpeningDisk => {
+        JoiningNodeCompatibility::OpeningDataDirectory => {
             "is still opening its data, so its history cannot be checked. Wait until it has started".to_owned()
         }
     };
@@ -387,11 +387,11 @@ async fn remove_validator_key(replica: &Replica, node: NodeId) -> Result<&'stati
              remove the node again",
         );
     }
-    match replica.configure(change, Instant::now() + CHANGE_TIMEOUT).await {
+    match replica.configure(change, Instant::now() + CLUSTER_CHANGE_TIMEOUT).await {
         Ok(()) | Err(ConfigureFault::NoEffect) => Ok(". Its key no longer certifies transactions"),
-        Err(ConfigureFault::Unconfirmed) => {
-            Err(MemberFault::Unknown(format!("node {node} is removed; whether its key was retired is not known")))
-        }
+        Err(ConfigureFault::Unconfirmed) => Err(MemberFault::OutcomeUnknown(format!(
+            "node {node} is removed; whether its key was retired is not known"
+        ))),
     }
 }
 
@@ -428,14 +428,14 @@ fn refuse_unregistered_learner(replica: &Replica, node: NodeId) -> Result<(), Me
 async fn refuse_lagging_learner(api: &Api, sequencer: &Sequencer, node: NodeId) -> Result<(), MemberFault> {
     let status = sequencer.status();
     let Some(address) = status.members.learners.get(&node) else { return Ok(()) };
-    let Ok(Ok(learner)) = timeout(STATUS_TIMEOUT, api.fetch_member_status(node)).await else {
+    let Ok(Ok(learner)) = timeout(LEARNER_STATUS_TIMEOUT, api.fetch_member_status(node)).await else {
         return Err(MemberFault::Refused(format!("node {node} does not respond at {address}")));
     };
     check_apply_lag(node, learner.applied_index, status.last_log_index.unwrap_or_default())
 }
 
-fn check_apply_lag(node: NodeId, applied: u64, last: u64) -> Result<(), MemberFault> {
-    match last.saturating_sub(applied) {
+fn check_apply_lag(node: NodeId, applied_index: u64, last_log_index: u64) -> Result<(), MemberFault> {
+    match last_log_index.saturating_sub(applied_index) {
         0..=LAG_ENTRIES_MAX => Ok(()),
         lag => Err(MemberFault::Refused(format!("node {node} lags by {lag} entries; the limit is {LAG_ENTRIES_MAX}"))),
     }

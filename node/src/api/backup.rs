@@ -15,7 +15,7 @@ use storage::SnapshotSource;
 use tokio::sync::mpsc;
 
 use super::status::role_name;
-use super::streams::{send, stream_until_disconnected};
+use super::streams::{send_stream_item, stream_until_disconnected};
 use super::{Api, faults};
 
 /// The size of the chunks in which a snapshot file is read and sent, in bytes. Together with the stream's buffer limit,
@@ -66,7 +66,7 @@ impl Api {
             manifest: snapshot.manifest().encode().into(),
             incarnation: self.incarnation_bytes(),
         };
-        send(parts, wire::BackupPart { part: Some(Part::Begin(begin)) }).await?;
+        send_stream_item(parts, wire::BackupPart { part: Some(Part::Begin(begin)) }).await?;
         for (file, entry) in (0..).zip(snapshot.manifest().files()) {
             if known_hashes.contains(entry.hash().as_bytes().as_slice()) {
                 continue;
@@ -76,7 +76,7 @@ impl Api {
                 let bytes = self.read_file_chunk(&snapshot, entry.name(), offset).await?;
                 let length = u64::try_from(bytes.len()).expect("a piece is shorter than 2^64 bytes");
                 let piece = wire::BackupPiece { file, offset, bytes };
-                send(parts, wire::BackupPart { part: Some(Part::Piece(piece)) }).await?;
+                send_stream_item(parts, wire::BackupPart { part: Some(Part::Piece(piece)) }).await?;
                 offset += length;
                 if offset >= entry.length() || length == 0 {
                     break;

@@ -35,7 +35,7 @@ impl Api {
     pub fn health(&self) -> Health {
         match (self.lifecycle_health(), self.fault_report().blocking_conditions().next()) {
             (state @ (Health::Repairing | Health::Stopping | Health::Stopped(_)), _) | (state, None) => state,
-            (_, Some(condition)) => Health::Impaired(condition.name),
+            (_, Some(condition)) => Health::CheckFailing(condition.name),
         }
     }
 
@@ -65,7 +65,12 @@ impl Api {
 
     /// Fails if this node cannot reach the leader but other nodes can, so that the client fails over immediately.
     pub(super) fn require_reachable_leader(&self) -> Result<(), Problem> {
-        let fault = self.replica()?.connectivity().faults().leader.filter(|fault| fault.impact == FaultImpact::Local);
+        let fault = self
+            .replica()?
+            .connectivity()
+            .faults()
+            .leader_connection
+            .filter(|fault| fault.impact == FaultImpact::LocalToNode);
         fault.map_or(Ok(()), |fault| Err(faults::no_leader_problem(fault.message)))
     }
 
@@ -73,7 +78,7 @@ impl Api {
     /// otherwise time out with an unknown outcome.
     pub(super) fn require_available_validators(&self) -> Result<(), Problem> {
         let replica = self.replica()?;
-        let fault = replica.connectivity().faults().certificates;
+        let fault = replica.connectivity().faults().certificate_availability;
         let fault =
             fault.filter(|fault| fault.impact != FaultImpact::BypassedViaPeers && !replica.can_get_certificates());
         fault.map_or(Ok(()), |fault| Err(Problem::new(ProblemKind::NoValidators, fault.message)))
@@ -91,7 +96,7 @@ impl Api {
     /// health. Active conditions also appear as warnings, but never fail the liveness or startup probe.
     fn check_faults(&self, report: &mut HealthReport) {
         let replica = self.replica().ok();
-        report.add_not_ready("replication_stalled", self.replication_stall().map(|stall| stall.to_string()));
+        report.add_not_ready("replication_stalled", self.replication_stall_reason().map(|stall| stall.to_string()));
         report.add_warning("wrong_key", replica.and_then(wrong_key_message));
         check_connectivity(replica, report);
         report.add_warning("outdated_validators", replica.and_then(outdated_validators_message));
@@ -110,26 +115,28 @@ impl Api {
 }
 
 fn check_connectivity(replica: Option<&Replica>, report: &mut HealthReport) {
-    let ConnectivityFaults { leader, certificates } =
+    let ConnectivityFaults { leader_connection: leader, certificate_availability: certificates } =
         replica.map(|replica| replica.connectivity().faults()).unwrap_or_default();
     let message = |fault: &Option<ConnectivityFault>, impact| {
         fault.as_ref().filter(|fault| fault.impact == impact).map(|fault| fault.message.clone())
     };
-    report.add_not_ready("leader_unreachable", message(&leader, FaultImpact::Local));
+    report.add_not_ready("leader_unreachable", message(&leader, FaultImpact::LocalToNode));
     report.add_not_ready(
         "no_validator",
-        replica.and_then(no_validator_message).or_else(|| message(&certificates, FaultImpact::Local)),
+        replica.and_then(no_validator_message).or_else(|| message(&certificates, FaultImpact::LocalToNode)),
     );
     report.add_warning(
         "cannot_settle",
-        message(&leader, FaultImpact::PossiblyShared).or_else(|| message(&certificates, FaultImpact::PossiblyShared)),
+        message(&leader, FaultImpact::PossiblyClusterWide)
+            .or_else(|| message(&certificates, FaultImpact::PossiblyClusterWide)),
     );
     report.add_warning("leader_relayed", message(&leader, FaultImpact::BypassedViaPeers));
     report.add_warning("standby_validators", message(&certificates, FaultImpact::BypassedViaPeers));
 }
 
 fn outdated_validators_message(replica: &Replica) -> Option<String> {
-    let outdated_addresses = replica.validator_pool().outdated_addresses(&replica.state().configuration().validators);
+    let outdated_addresses =
+        replica.validator_pool().outdated_validator_addresses(&replica.state().configuration().validators);
     let addresses: Vec<&str> = outdated_addresses.iter().map(|address| address.as_str()).collect();
     (!addresses.is_empty()).then(|| {
         format!(

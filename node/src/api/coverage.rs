@@ -12,11 +12,11 @@ use proto::{Problem, ProblemKind, wire};
 use state::ArchiveConfirmation;
 use tokio::time::Instant;
 
-use super::admin::CHANGE_TIMEOUT;
-use super::{Api, Reader, faults};
+use super::admin::CLUSTER_CHANGE_TIMEOUT;
+use super::{Api, ReaderIdentity, faults};
 
 /// The maximum number of subtrees in one request. A proof needs at most three for each of the tree's 56 levels.
-const SUBTREES_MAX: usize = 256;
+const SUBTREES_PER_REQUEST_MAX: usize = 256;
 
 impl Api {
     /// Returns a report of which batches have been proved and archived.
@@ -33,12 +33,19 @@ impl Api {
     ///
     /// # Errors
     /// Fails if too many subtrees are requested, the reader may not read evidence, or the disk fails.
-    pub async fn subtree_roots(&self, reader: &Reader, subtrees: Vec<Subtree>) -> Result<Vec<Option<Hash>>, Problem> {
-        if subtrees.len() > SUBTREES_MAX {
-            return Err(Problem::bad_request("subtrees", format!("request at most {SUBTREES_MAX} at a time")));
+    pub async fn subtree_roots(
+        &self,
+        reader: &ReaderIdentity,
+        subtrees: Vec<Subtree>,
+    ) -> Result<Vec<Option<Hash>>, Problem> {
+        if subtrees.len() > SUBTREES_PER_REQUEST_MAX {
+            return Err(Problem::bad_request(
+                "subtrees",
+                format!("request at most {SUBTREES_PER_REQUEST_MAX} at a time"),
+            ));
         }
         self.await_freshness(Consistency::Linearizable).await?;
-        self.read(reader, move |state| state.subtree_roots(&subtrees)).await
+        self.read_visible_ledger(reader, move |state| state.subtree_roots(&subtrees)).await
     }
 
     /// Sets whether pruning may delete batches that the required provers have not attested. Safe to repeat.
@@ -47,7 +54,7 @@ impl Api {
     /// Fails if protocol 10 is not active, the change needs governors' signatures, or no leader confirms it.
     pub async fn set_prune_unattested(&self, is_allowed: bool) -> Result<String, Problem> {
         self.require_protocol(Protocol::PRUNING_WAITS, "pruning waits for provers").await?;
-        self.ensure_setting(Setting::PruneUnattested(is_allowed).change()).await?;
+        self.ensure_setting_committed(Setting::PruneUnattested(is_allowed).change()).await?;
         let summary = match is_allowed {
             true => {
                 "pruning no longer waits for provers: unattested and refuted batches older than the retention period are \
@@ -64,7 +71,7 @@ impl Api {
     /// Fails if protocol 12 is not active, the change needs governors' signatures, or no leader confirms it.
     pub async fn set_prune_unarchived(&self, is_allowed: bool) -> Result<String, Problem> {
         self.require_protocol(Protocol::COVERAGE, "pruning can wait for the archive").await?;
-        self.ensure_setting(Setting::PruneUnarchived(is_allowed).change()).await?;
+        self.ensure_setting_committed(Setting::PruneUnarchived(is_allowed).change()).await?;
         let summary = match is_allowed {
             true => {
                 "pruning does not wait for the archive: unarchived batches older than the retention period are deleted \
@@ -87,7 +94,7 @@ impl Api {
             return Err(Problem::bad_request("last", "must not be before the first batch"));
         }
         self.check_gap_acknowledgement(&batches)?;
-        self.ensure_setting(Setting::AcknowledgeGap { first_batch, last_batch }.change()).await?;
+        self.ensure_setting_committed(Setting::AcknowledgeGap { first_batch, last_batch }.change()).await?;
         Ok(format!("acknowledged as unproved: {batches}. Status and audits will always list this gap"))
     }
 
@@ -127,13 +134,15 @@ impl Api {
             return Err(Problem::bad_request("incarnation", "belongs to another cluster: correct --endpoint"));
         }
         let wire::ConfirmArchiveRequest { first_batch, last_batch, last_attestation, .. } = *request;
-        let (replica, confirmation) =
-            (self.replica()?, ArchiveConfirmation { first_batch, last_batch, last_attestation });
+        let (replica, confirmation) = (
+            self.replica()?,
+            ArchiveConfirmation { first_batch, last_batch, last_attestation_number: last_attestation },
+        );
         if !replica.state().would_advance_archive(&confirmation) {
             return Ok(());
         }
         replica
-            .confirm_archive(confirmation, Instant::now() + CHANGE_TIMEOUT)
+            .confirm_archive(confirmation, Instant::now() + CLUSTER_CHANGE_TIMEOUT)
             .await
             .map_err(|it| faults::from_configure_fault(&it))
     }

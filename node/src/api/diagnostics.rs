@@ -21,7 +21,7 @@ pub const BACKUP_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The time without a report after which a backup process is considered stopped. It allows for several lost reports.
 pub const BACKUP_REPORT_AGE_MAX: Duration = Duration::from_secs(30);
 /// How long a member may take to send its status.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The latest status report from a backup process, and its arrival time. If several processes report, the one with the
 /// newest backup is used.
@@ -114,7 +114,7 @@ impl Api {
                 Ok(local_status.clone())
             } else {
                 let timed_out = |_elapsed| Err(Problem::new(ProblemKind::Timeout, "it did not respond"));
-                timeout(STATUS_TIMEOUT, self.fetch_member_status(member.node)).await.unwrap_or_else(timed_out)
+                timeout(MEMBER_STATUS_TIMEOUT, self.fetch_member_status(member.node)).await.unwrap_or_else(timed_out)
             };
             wire::MemberStatus {
                 member: Some(member.clone()),

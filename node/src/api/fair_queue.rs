@@ -17,28 +17,31 @@ use seams::traces::Arrival;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use crate::gateway::window::{ADMISSION_UNIT_BYTES, BULK_QUEUE_CAPACITY, InFlightWindow, LOW_LATENCY_QUEUE_CAPACITY};
+use crate::gateway::window::{
+    BULK_QUEUE_CAPACITY, BYTES_PER_ADMISSION_PERMIT, InFlightWindow, LOW_LATENCY_QUEUE_CAPACITY,
+};
 use crate::gateway::{GatewayOptions, Lane};
 
 /// The maximum size of the parts into which a request is split for fair queuing, in units of one transaction or 4 KiB.
 /// A part's last submission may exceed this limit.
-const REQUEST_PART_WEIGHT_MAX: u32 = 64;
+const REQUEST_PART_PERMITS_MAX: u32 = 64;
 /// The largest request that may use the gateway's low-latency queue ([`Lane::LowLatency`]), in units of one transaction
 /// or 4 KiB.
-const SMALL_REQUEST_WEIGHT_MAX: u32 = 16;
+const LOW_LATENCY_REQUEST_PERMITS_MAX: u32 = 16;
 const _: () = assert!(
-    REQUEST_PART_WEIGHT_MAX < BULK_QUEUE_CAPACITY,
+    REQUEST_PART_PERMITS_MAX < BULK_QUEUE_CAPACITY,
     "the gateway holds the queue slots of several clients at once"
 );
 const _: () = assert!(
-    SMALL_REQUEST_WEIGHT_MAX <= LOW_LATENCY_QUEUE_CAPACITY && LOW_LATENCY_QUEUE_CAPACITY < BULK_QUEUE_CAPACITY,
+    LOW_LATENCY_REQUEST_PERMITS_MAX <= LOW_LATENCY_QUEUE_CAPACITY && LOW_LATENCY_QUEUE_CAPACITY < BULK_QUEUE_CAPACITY,
     "a light slot fits its lane, which is the smaller one"
 );
-/// The timeout for a submission whose request does not specify one. A client may request up to [`TIMEOUT_MAX`].
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
-const TIMEOUT_MAX: Duration = Duration::from_secs(300);
+/// The timeout for a submission whose request does not specify one. A client may request up to
+/// [`SUBMISSION_TIMEOUT_MAX`].
+const SUBMISSION_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+const SUBMISSION_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 /// The retry delay sent to clients that were not admitted in time.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// An admission queue that shares the gateway's capacity fairly among clients, by granting permits in FIFO order.
 #[derive(Debug)]
@@ -46,11 +49,11 @@ pub(super) struct FairQueue {
     bulk_queue_permits: Arc<Semaphore>,
     /// The gateway's main queue counts as busy when at most this number of permits is free. Only then may small
     /// requests bypass it, because using a second queue under light load would double the number of bundles.
-    busy_permit_threshold: usize,
+    free_permits_when_busy_max: usize,
     low_latency_queue_permits: Arc<Semaphore>,
-    /// The permits that [`Self::resize`] has added to the base capacity of the gateway's two queues: first the main
-    /// queue, then the low-latency queue.
-    extra_permits: Mutex<[usize; 2]>,
+    /// The permits that [`Self::adjust_extra_permits`] has added to the base capacity of the gateway's two queues:
+    /// first the main queue, then the low-latency queue.
+    extra_permits_by_lane: Mutex<[usize; 2]>,
     /// Bounds the total size of the unary (non-streaming) requests that are waiting for admission. The capacity equals
     /// the gateway's limit on queued transactions.
     wait_queue_permits: Semaphore,
@@ -74,7 +77,7 @@ pub(super) enum ClientActivity {
 
 /// A part of a request that is admitted to the gateway as a unit.
 #[derive(Debug)]
-pub(super) struct RequestPart {
+pub(super) struct SubmitRequestPart {
     pub(super) submissions: Vec<wire::Submission>,
     /// When the request arrived.
     pub(super) arrived_at: Instant,
@@ -113,10 +116,10 @@ impl FairQueue {
         let light = new_semaphore(LOW_LATENCY_QUEUE_CAPACITY);
         let waiting_max = gateway.queued_transactions_max.min(Semaphore::MAX_PERMITS);
         Self {
-            busy_permit_threshold: bulk.available_permits().saturating_sub(light.available_permits()),
+            free_permits_when_busy_max: bulk.available_permits().saturating_sub(light.available_permits()),
             bulk_queue_permits: Arc::new(bulk),
             low_latency_queue_permits: Arc::new(light),
-            extra_permits: Mutex::default(),
+            extra_permits_by_lane: Mutex::default(),
             wait_queue_permits: Semaphore::new(waiting_max),
             wait_queue_capacity: waiting_max,
             refused_submissions: Counter::default(),
@@ -125,8 +128,8 @@ impl FairQueue {
 
     /// Adds or removes permits to match the gateway's extra in-flight capacity in `window`. Excess permits that are
     /// still in use are removed by a later call.
-    pub(super) fn resize(&self, window: InFlightWindow) {
-        let mut extra_permits = self.extra_permits.lock();
+    pub(super) fn adjust_extra_permits(&self, window: InFlightWindow) {
+        let mut extra_permits = self.extra_permits_by_lane.lock();
         let lanes = [
             (&self.bulk_queue_permits, window.extra_bulk_capacity),
             (&self.low_latency_queue_permits, window.extra_low_latency_capacity),
@@ -141,7 +144,7 @@ impl FairQueue {
     }
 
     /// Returns the total size of the unary requests that are waiting for permits, in units of one transaction or 4 KiB.
-    pub(super) fn queued_weight(&self) -> u64 {
+    pub(super) fn awaited_permit_count(&self) -> u64 {
         saturating::to_u64(self.wait_queue_capacity.saturating_sub(self.wait_queue_permits.available_permits()))
     }
 
@@ -156,7 +159,7 @@ impl FairQueue {
     /// Fails if the permits are not granted by the request's deadline.
     pub(super) fn acquire(
         &self,
-        slot: &RequestPart,
+        slot: &SubmitRequestPart,
         kind: ClientActivity,
     ) -> impl Future<Output = Result<AdmissionPermits, Problem>> + Send + use<> {
         let (pieces, deadline) = (slot.permits_needed(), slot.deadline);
@@ -164,9 +167,9 @@ impl FairQueue {
             (1..=BULK_QUEUE_CAPACITY).contains(&pieces),
             "a slot needs at least one permit and at most all permits"
         );
-        let is_light = kind == ClientActivity::Idle && pieces <= SMALL_REQUEST_WEIGHT_MAX;
+        let is_light = kind == ClientActivity::Idle && pieces <= LOW_LATENCY_REQUEST_PERMITS_MAX;
         let light = is_light.then(|| Arc::clone(&self.low_latency_queue_permits));
-        let (bulk, busy_at) = (Arc::clone(&self.bulk_queue_permits), self.busy_permit_threshold);
+        let (bulk, busy_at) = (Arc::clone(&self.bulk_queue_permits), self.free_permits_when_busy_max);
         async move {
             // Choose between the main and low-latency queues only when the future is polled, because the caller may
             // first wait for its rate limit.
@@ -179,7 +182,7 @@ impl FairQueue {
             Stage::Admission.add_wait(began.elapsed());
             match acquire_result {
                 Ok(Ok(permit)) => Ok(AdmissionPermits { permit, lane: Lane::Bulk }),
-                Ok(Err(_)) | Err(_) => Err(Problem::overloaded(RETRY_AFTER)),
+                Ok(Err(_)) | Err(_) => Err(Problem::overloaded(OVERLOAD_RETRY_DELAY)),
             }
         }
     }
@@ -189,17 +192,22 @@ impl FairQueue {
     ///
     /// # Errors
     /// Fails if too many requests are already waiting, or if the permits are not granted by the deadline.
-    pub(super) async fn acquire_bounded(&self, part: &RequestPart) -> Result<AdmissionPermits, Problem> {
+    pub(super) async fn acquire_for_unary_request(
+        &self,
+        part: &SubmitRequestPart,
+    ) -> Result<AdmissionPermits, Problem> {
         // Request no more permits than the queue has, so that a large atomic group can still enter a small queue. The
         // gateway enforces the exact transaction limit.
         let permit_count = part.permits_needed().min(saturating::to_u32(self.wait_queue_capacity));
-        let _waiting =
-            self.wait_queue_permits.try_acquire_many(permit_count).map_err(|_full| Problem::overloaded(RETRY_AFTER))?;
+        let _waiting = self
+            .wait_queue_permits
+            .try_acquire_many(permit_count)
+            .map_err(|_full| Problem::overloaded(OVERLOAD_RETRY_DELAY))?;
         self.acquire(part, ClientActivity::Idle).await
     }
 }
 
-impl RequestPart {
+impl SubmitRequestPart {
     /// Returns the number of permits that these submissions need, capped at the base capacity of the gateway's main
     /// queue.
     pub(super) fn permits_needed(&self) -> u32 {
@@ -209,16 +217,20 @@ impl RequestPart {
 
 /// Splits a request into small runs of consecutive submissions that are queued separately, and starts the request's
 /// timeout.
-pub(super) fn split_request(request: wire::SubmitRequest, arrival: &Arrival) -> VecDeque<RequestPart> {
+pub(super) fn split_request(request: wire::SubmitRequest, arrival: &Arrival) -> VecDeque<SubmitRequestPart> {
     let requested_timeout = Duration::from_millis(u64::from(request.timeout_ms));
-    let time_limit = if requested_timeout.is_zero() { TIMEOUT_DEFAULT } else { requested_timeout.min(TIMEOUT_MAX) };
+    let time_limit = if requested_timeout.is_zero() {
+        SUBMISSION_TIMEOUT_DEFAULT
+    } else {
+        requested_timeout.min(SUBMISSION_TIMEOUT_MAX)
+    };
     let arrived_at = Instant::now();
     let deadline = arrived_at + time_limit;
-    let mut slots: VecDeque<RequestPart> = VecDeque::new();
-    let mut slot_pieces = REQUEST_PART_WEIGHT_MAX;
+    let mut slots: VecDeque<SubmitRequestPart> = VecDeque::new();
+    let mut slot_pieces = REQUEST_PART_PERMITS_MAX;
     for submission in request.submissions {
-        if slot_pieces >= REQUEST_PART_WEIGHT_MAX {
-            slots.push_back(RequestPart {
+        if slot_pieces >= REQUEST_PART_PERMITS_MAX {
+            slots.push_back(SubmitRequestPart {
                 submissions: Vec::new(),
                 arrived_at,
                 request_context: arrival.clone(),
@@ -236,7 +248,7 @@ pub(super) fn split_request(request: wire::SubmitRequest, arrival: &Arrival) -> 
 /// result is capped at the base capacity of the gateway's main queue.
 fn permits_for_submission(submission: &wire::Submission) -> u32 {
     let bytes = submission.transactions.iter().map(Bytes::len).fold(0, usize::saturating_add);
-    let by_bytes = saturating::to_u32(bytes.div_ceil(ADMISSION_UNIT_BYTES));
+    let by_bytes = saturating::to_u32(bytes.div_ceil(BYTES_PER_ADMISSION_PERMIT));
     let by_count = saturating::to_u32(submission.transactions.len());
     by_bytes.max(by_count).clamp(1, BULK_QUEUE_CAPACITY)
 }
@@ -268,7 +280,7 @@ mod tests {
         assert!(split_request(request(0, 0), &Arrival::default()).is_empty());
     }
 
-    fn request_part(bytes: usize) -> RequestPart {
+    fn request_part(bytes: usize) -> SubmitRequestPart {
         split_request(request(1, bytes), &Arrival::default()).pop_front().unwrap()
     }
 
@@ -277,12 +289,12 @@ mod tests {
         let (queue, full_slot, mut wide) =
             (FairQueue::new(&GatewayOptions::default()), request_part(4 << 20), InFlightWindow::default());
         wide.extra_bulk_capacity = 1_000;
-        queue.resize(wide);
+        queue.adjust_extra_permits(wide);
         let held = [(); 2].map(|()| queue.acquire(&full_slot, ClientActivity::Busy).now_or_never().unwrap().unwrap());
-        queue.resize(InFlightWindow::default());
+        queue.adjust_extra_permits(InFlightWindow::default());
         assert_eq!(queue.bulk_queue_permits.available_permits(), 0);
         drop(held);
-        queue.resize(InFlightWindow::default());
+        queue.adjust_extra_permits(InFlightWindow::default());
         assert_eq!(queue.bulk_queue_permits.available_permits(), 768);
     }
 
@@ -317,7 +329,10 @@ mod tests {
         let last = parts.pop().unwrap();
         drop(parts);
         assert!(
-            queue.acquire(&request_part(700 * ADMISSION_UNIT_BYTES), ClientActivity::Busy).now_or_never().is_none()
+            queue
+                .acquire(&request_part(700 * BYTES_PER_ADMISSION_PERMIT), ClientActivity::Busy)
+                .now_or_never()
+                .is_none()
         );
         drop(last);
         queue.acquire(&heavy, ClientActivity::Busy).now_or_never().unwrap().unwrap();
@@ -367,7 +382,7 @@ mod tests {
         let held = queue.acquire(&full_slot, ClientActivity::Busy).await.unwrap();
         let mut waiting = Vec::new();
         let refused = loop {
-            let mut wait = queue.acquire_bounded(&large).boxed();
+            let mut wait = queue.acquire_for_unary_request(&large).boxed();
             match (&mut wait).now_or_never() {
                 None => waiting.push(wait),
                 Some(permits) => break permits.unwrap_err(),
@@ -382,6 +397,6 @@ mod tests {
             wait.await.unwrap();
         }
         let short = FairQueue::new(&GatewayOptions { queued_transactions_max: 100, ..GatewayOptions::default() });
-        short.acquire_bounded(&full_slot).now_or_never().unwrap().unwrap();
+        short.acquire_for_unary_request(&full_slot).now_or_never().unwrap().unwrap();
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn no_leader_problem(reason: impl Into<String>) -> Problem {
     Problem::new(ProblemKind::NoLeader, reason).after(ELECTION_DURATION)
 }
 
-pub(super) fn from_refusal(refusal: AdmissionRefusal) -> Problem {
+pub(super) fn from_admission_refusal(refusal: AdmissionRefusal) -> Problem {
     match refusal {
         AdmissionRefusal::Overloaded { retry_after, .. } => {
             Problem { message: refusal.to_string(), ..Problem::overloaded(retry_after) }
@@ -29,7 +29,7 @@ pub(super) fn from_refusal(refusal: AdmissionRefusal) -> Problem {
 
 pub(super) fn from_state_fault(fault: StateFault) -> Problem {
     match fault {
-        StateFault::OutOfRange => Problem::bad_request("size", "the log has no such size"),
+        StateFault::LogSizeOutOfRange => Problem::bad_request("size", "the log has no such size"),
         StateFault::Pruned { earliest_batch } => Problem::position_unavailable(earliest_batch),
         StateFault::Storage(_)
         | StateFault::UnreadableRow(_)
@@ -37,11 +37,11 @@ pub(super) fn from_state_fault(fault: StateFault) -> Problem {
         | StateFault::LookupFailed(_)
         | StateFault::UnspentSetMismatch { .. }
         | StateFault::PoliciesCorrupt(_)
-        | StateFault::NewerProtocol { .. }
+        | StateFault::UnsupportedProtocol { .. }
         | StateFault::ReplayMismatch { .. }
         | StateFault::ImportRefused(_)
-        | StateFault::ReadDeferred
-        | StateFault::OtherLedger => Problem::new(ProblemKind::StorageFailed, fault.to_string()),
+        | StateFault::RetryAfterDiskRead
+        | StateFault::SnapshotFromOtherLedger => Problem::new(ProblemKind::StorageFailed, fault.to_string()),
     }
 }
 
@@ -51,7 +51,7 @@ pub(super) fn from_freshness_fault(fault: FreshnessFault) -> Problem {
             return no_leader_problem(fault.to_string());
         }
         FreshnessFault::Read(ReadFault::Stopped(_)) => ProblemKind::ShuttingDown,
-        FreshnessFault::Behind { .. } | FreshnessFault::Read(ReadFault::Call(_) | ReadFault::Timeout) => {
+        FreshnessFault::ReplicaLagging { .. } | FreshnessFault::Read(ReadFault::Call(_) | ReadFault::Timeout) => {
             ProblemKind::StaleRead
         }
     };
@@ -64,7 +64,7 @@ pub(super) fn from_member_fault(fault: &MemberFault) -> Problem {
         MemberFault::NotLeader { .. } => no_leader_problem(message),
         MemberFault::InProgress => Problem::new(ProblemKind::MembershipUnsafe, message).after(ELECTION_DURATION),
         MemberFault::Refused(_) => Problem::new(ProblemKind::MembershipUnsafe, message),
-        MemberFault::Unknown(_) => Problem::new(ProblemKind::OutcomeUnknown, message),
+        MemberFault::OutcomeUnknown(_) => Problem::new(ProblemKind::OutcomeUnknown, message),
     }
 }
 

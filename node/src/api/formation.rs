@@ -12,7 +12,7 @@ use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep};
 
 use super::Api;
-use super::admin::CHANGE_TIMEOUT;
+use super::admin::CLUSTER_CHANGE_TIMEOUT;
 use crate::replica::Replica;
 
 /// How long cluster formation may stall, for example because a member is down or runs an older release. After this
@@ -50,7 +50,7 @@ impl Api {
         wait_for_first_leader(replica).await;
         let mut progress = FormationProgress::observe(replica);
         let why = loop {
-            match self.raise_protocol_to_newest().await {
+            match self.upgrade_protocol_to_newest().await {
                 Ok(text) => return tracing::info!("{text}"),
                 Err(problem) if progress.has_stalled(replica) => break problem,
                 Err(_) => sleep(RETRY_DELAY).await,
@@ -90,7 +90,7 @@ impl Api {
     /// Fails if the node is not a member of a cluster yet, or the cluster does not finish forming in time.
     pub(crate) async fn await_formation(&self) -> Result<(), Problem> {
         self.require_initialized()?;
-        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let deadline = Instant::now() + CLUSTER_CHANGE_TIMEOUT;
         while self.is_forming() {
             if Instant::now() >= deadline {
                 return Err(Problem::new(ProblemKind::Starting, "the cluster is still forming").after(RETRY_DELAY));
@@ -104,19 +104,19 @@ impl Api {
 /// Detects stalled cluster formation by tracking how long the protocol version has been unchanged.
 struct FormationProgress {
     protocol: Protocol,
-    first_seen_at: Instant,
+    protocol_first_seen_at: Instant,
 }
 
 impl FormationProgress {
     fn observe(replica: &Replica) -> Self {
-        Self { protocol: replica.state().protocol(), first_seen_at: Instant::now() }
+        Self { protocol: replica.state().protocol(), protocol_first_seen_at: Instant::now() }
     }
 
     fn has_stalled(&mut self, replica: &Replica) -> bool {
         if replica.state().protocol() != self.protocol {
             *self = Self::observe(replica);
         }
-        self.first_seen_at.elapsed() >= STALL_TIMEOUT
+        self.protocol_first_seen_at.elapsed() >= STALL_TIMEOUT
     }
 }
 
@@ -133,6 +133,7 @@ async fn wait_for_first_leader(replica: &Replica) {
 fn is_formation_complete(replica: &Replica) -> bool {
     let (configuration, peers) = (replica.state().configuration(), replica.peers());
     configuration.protocol >= replica.state().newest_supported_protocol()
-        && (configuration.protocol < Protocol::REGISTRY || (peers.incarnation().is_some() && peers.is_registered()))
+        && (configuration.protocol < Protocol::REGISTRY
+            || (peers.incarnation().is_some() && peers.is_process_start_registered()))
         && replica.sequencer().status().members.voters.keys().all(|voter| configuration.nodes.contains_key(voter))
 }

@@ -10,8 +10,8 @@ use sequencer::MemberFault;
 use state::SIGNED_CHANGES_MAX;
 use tokio::time::Instant;
 
-use super::admin::{CHANGE_TIMEOUT, MemberChange};
-use super::{Api, Reader, faults};
+use super::admin::{CLUSTER_CHANGE_TIMEOUT, MemberChange};
+use super::{Api, ReaderIdentity, faults};
 use crate::gateway::{ConfigureFault, has_membership_mismatch};
 
 /// The retry delay suggested to clients while a restored ledger awaits its governors' approval.
@@ -32,7 +32,7 @@ impl Api {
     ///
     /// # Errors
     /// Fails if this node cannot provide the requested read consistency in time.
-    pub async fn governance(
+    pub async fn governance_status_and_changes(
         &self,
         first: Option<u64>,
         consistency: Consistency,
@@ -49,8 +49,10 @@ impl Api {
         let count = saturating::to_usize((status.changes + 1).saturating_sub(first));
         Ok((
             status,
-            self.read(&Reader::anonymous(), move |state| state.signed_changes(first, count.min(SIGNED_CHANGES_MAX)))
-                .await?,
+            self.read_visible_ledger(&ReaderIdentity::anonymous(), move |state| {
+                state.signed_changes(first, count.min(SIGNED_CHANGES_MAX))
+            })
+            .await?,
         ))
     }
 
@@ -67,14 +69,14 @@ impl Api {
         self.await_formation().await?;
         self.refuse_if_clock_jumped()?;
         self.await_freshness(Consistency::Linearizable).await?;
-        if let Some(confirmation) = self.describe_if_applied(signed).await? {
+        if let Some(confirmation) = self.already_applied_message(signed).await? {
             return Ok(confirmation);
         }
         let replica = self.replica()?;
         // Check the acknowledged proof gaps before the signatures, so that `--prepare` can report an invalid
         // acknowledgement in a change that is not signed yet.
         self.check_gap_acknowledgement(&signed.change.after.acknowledged_gaps)?;
-        replica.state().check_change(signed).map_err(refusal_problem)?;
+        replica.state().check_change(signed).map_err(change_refused_problem)?;
         let (before, after) = (&signed.change.before, &signed.change.after);
 
         if !before.has_governors() {
@@ -86,7 +88,7 @@ impl Api {
         if after.protocol != before.protocol {
             self.require_protocol_support(after.protocol).await?;
         }
-        let result = replica.configure(signed.carrier(), Instant::now() + CHANGE_TIMEOUT).await;
+        let result = replica.configure(signed.carrier(), Instant::now() + CLUSTER_CHANGE_TIMEOUT).await;
         if let Err(fault @ ConfigureFault::Unconfirmed) = result {
             return Err(faults::from_configure_fault(&fault));
         }
@@ -94,14 +96,14 @@ impl Api {
         // earlier attempt committed the change.
         let to_outcome_unknown = |problem: Problem| Problem::new(ProblemKind::OutcomeUnknown, problem.message);
         self.await_freshness(Consistency::Linearizable).await.map_err(to_outcome_unknown)?;
-        self.describe_if_applied(signed).await?.ok_or_else(|| match replica.state().check_change(signed) {
+        self.already_applied_message(signed).await?.ok_or_else(|| match replica.state().check_change(signed) {
             Ok(()) => faults::from_configure_fault(&ConfigureFault::Unconfirmed),
-            Err(fault) => refusal_problem(fault),
+            Err(fault) => change_refused_problem(fault),
         })
     }
 
     /// Returns a confirmation message if the change is among the most recently applied changes.
-    async fn describe_if_applied(&self, signed: &SignedChange) -> Result<Option<String>, Problem> {
+    async fn already_applied_message(&self, signed: &SignedChange) -> Result<Option<String>, Problem> {
         let status = self.governance_status()?;
         if signed.change.epoch >= status.head.epoch || signed.change.after.incarnation != status.incarnation {
             return Ok(None);
@@ -109,7 +111,9 @@ impl Api {
         // Each change starts a new epoch, so the number of elapsed epochs bounds how far back to search.
         let first_change_number = (status.changes + 1).saturating_sub(status.head.epoch - signed.change.epoch).max(1);
         let recent_changes = self
-            .read(&Reader::anonymous(), move |state| state.signed_changes(first_change_number, SIGNED_CHANGES_MAX))
+            .read_visible_ledger(&ReaderIdentity::anonymous(), move |state| {
+                state.signed_changes(first_change_number, SIGNED_CHANGES_MAX)
+            })
             .await?;
         let number = (first_change_number..)
             .zip(recent_changes)
@@ -189,6 +193,6 @@ fn signatures_required_message(action: &str, required: u16) -> String {
     )
 }
 
-fn refusal_problem(fault: ChangeFault) -> Problem {
+fn change_refused_problem(fault: ChangeFault) -> Problem {
     Problem::new(ProblemKind::MembershipUnsafe, fault.to_string())
 }

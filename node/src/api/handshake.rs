@@ -13,9 +13,9 @@ use crate::peer_request::PeerRequest;
 use crate::replica::{Freshness, Replica};
 
 /// The timeout for the linearizable read that confirms that a handshake response is up to date.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+const LINEARIZABLE_READ_TIMEOUT: Duration = Duration::from_secs(1);
 const _: () = assert!(
-    CONFIRM_TIMEOUT.as_millis() < HANDSHAKE_TIMEOUT.as_millis(),
+    LINEARIZABLE_READ_TIMEOUT.as_millis() < HANDSHAKE_TIMEOUT.as_millis(),
     "a handshake must complete before its caller times out"
 );
 
@@ -23,7 +23,7 @@ impl Api {
     async fn build_handshake(self) -> Handshake {
         let info = self.info();
         let stage = match self.replica() {
-            Err(_) if info.started_empty => StartupStage::StartedEmpty,
+            Err(_) if info.started_with_empty_disk => StartupStage::StartedWithEmptyDisk,
             Err(_) => StartupStage::OpeningDisk,
             Ok(replica) => startup_stage(replica).await,
         };
@@ -42,8 +42,11 @@ async fn startup_stage(replica: &Replica) -> StartupStage {
     if is_at_log_start && status.leader.is_none() && status.members.voters.contains_key(&status.id) {
         return StartupStage::AwaitingFirstLeader;
     }
-    let is_confirmed = replica.await_freshness(Freshness::Linearizable, CONFIRM_TIMEOUT).await.is_ok();
-    StartupStage::Member { registered_nodes: replica.state().configuration().nodes, is_confirmed }
+    let is_confirmed = replica.await_freshness(Freshness::Linearizable, LINEARIZABLE_READ_TIMEOUT).await.is_ok();
+    StartupStage::Member {
+        registered_nodes: replica.state().configuration().nodes,
+        is_node_list_confirmed: is_confirmed,
+    }
 }
 
 /// Serves internal calls. Handshakes are handled here, and all other calls go to the replica once it is running.
@@ -51,7 +54,7 @@ impl Service for Api {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let refusal = match (PeerRequest::decode(method, &body), self.replica()) {
             (PeerRequest::Handshake, replica)
-            | (PeerRequest::GovernanceQuery | PeerRequest::LineageQuery, replica @ Err(_)) => {
+            | (PeerRequest::GovernanceQuery | PeerRequest::RestoreLineageQuery, replica @ Err(_)) => {
                 if let Ok(replica) = replica {
                     replica.peers().handle_address_announcement(&body);
                 }

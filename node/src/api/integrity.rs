@@ -28,7 +28,7 @@ impl Api {
         if !request.clear_warning {
             return Ok(wire::ScrubResponse { pass: replica.integrity().request_scrub() });
         }
-        let clear_result = replica.integrity().clear_warning(replica.compute()).await;
+        let clear_result = replica.integrity().clear_resolved_corruption_warning(replica.compute()).await;
         clear_result.map_err(|fault| Problem::new(ProblemKind::StorageFailed, fault.to_string()))?;
         Ok(wire::ScrubResponse::default())
     }
@@ -65,7 +65,7 @@ impl Api {
             node,
             address: address.to_string(),
             voter: cluster.members.voters.contains_key(&node),
-            key: cluster.keys.get(&node).map(|key| key.as_bytes().to_vec().into()).unwrap_or_default(),
+            key: cluster.keys_by_node.get(&node).map(|key| key.as_bytes().to_vec().into()).unwrap_or_default(),
             ..wire::Member::default()
         });
         let settings = &cluster.governance.settings;

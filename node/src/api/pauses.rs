@@ -33,7 +33,7 @@ pub(super) async fn log_pauses(replica: &Replica) {
         let cause = pause_cause(
             &status,
             replica.sequencer().has_active_leader(),
-            replica.gateway().queued_transactions() > 0,
+            replica.gateway().queued_transaction_count() > 0,
             is_slow,
         );
         let has_advanced = std::mem::replace(&mut applied, status.last_applied) != status.last_applied;

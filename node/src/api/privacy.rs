@@ -42,7 +42,7 @@ impl Api {
                  auditors, then repeat the command with --confirm",
             ));
         }
-        self.ensure_setting(Setting::MakePrivate.change()).await?;
+        self.ensure_setting_committed(Setting::MakePrivate.change()).await?;
         Ok("the ledger is private: each party can read only its own data".to_owned())
     }
 

@@ -93,16 +93,16 @@ impl Api {
             loop {
                 let outage =
                     detector.record_sample(&sequencer.status(), sequencer.has_active_leader(), *leader.borrow());
-                self.0.outage.send_if_modified(|known| std::mem::replace(known, outage) != outage);
+                self.0.current_outage.send_if_modified(|known| std::mem::replace(known, outage) != outage);
                 sleep(SAMPLE_INTERVAL).await;
             }
         };
-        tokio::join!(sampling_loop, self.poll_leader(&replica, &leader), super::pauses::log_pauses(&replica));
+        tokio::join!(sampling_loop, self.poll_leader_log_end(&replica, &leader), super::pauses::log_pauses(&replica));
     }
 
     /// Polls the leader for the end of its log. Otherwise, a follower that gets heartbeats but no entries could not
     /// distinguish an idle cluster from a stalled cluster.
-    async fn poll_leader(&self, replica: &Replica, log: &watch::Sender<LeaderLogEnd>) {
+    async fn poll_leader_log_end(&self, replica: &Replica, log: &watch::Sender<LeaderLogEnd>) {
         loop {
             let before = replica.sequencer().status().last_log_index;
             sleep(LEADER_POLL_INTERVAL).await;
@@ -119,8 +119,8 @@ impl Api {
 
     /// Returns the reason why replication has stalled, if this node is a voter with a leader. Learners are excluded
     /// because they are expected to wait, for example for a snapshot.
-    pub(super) fn replication_stall(&self) -> Option<Outage> {
-        let outage = self.0.outage.borrow().filter(|outage| *outage != Outage::NoQuorum)?;
+    pub(super) fn replication_stall_reason(&self) -> Option<Outage> {
+        let outage = self.0.current_outage.borrow().filter(|outage| *outage != Outage::NoQuorum)?;
         self.replica().ok()?.sequencer().status().members.voters.contains_key(&self.info().node).then_some(outage)
     }
 
@@ -128,7 +128,7 @@ impl Api {
     /// that starts at an already stored batch or attestation is allowed. `from` is the first number to send, or 0 for
     /// the next new one.
     pub(super) fn refuse_stream_during_outage(&self, from: u64, newest: u64) -> Result<(), Problem> {
-        let outage = self.0.outage.borrow().filter(|_| !(1..=newest).contains(&from));
+        let outage = self.0.current_outage.borrow().filter(|_| !(1..=newest).contains(&from));
         outage.map_or(Ok(()), |outage| Err(outage_problem(outage)))
     }
 
@@ -137,7 +137,7 @@ impl Api {
     /// # Errors
     /// Fails if this node has stopped making progress or is shutting down.
     pub(super) async fn wait_for_stream_items<T>(&self, source: &mut watch::Receiver<T>) -> Result<(), Problem> {
-        let mut outages = self.0.outage.subscribe();
+        let mut outages = self.0.current_outage.subscribe();
         let outage = async { outages.wait_for(Option::is_some).await.ok().and_then(|outage| *outage) };
         // Both branches are cancellation safe, because they only wait on watch channels.
         tokio::select! {

@@ -19,7 +19,7 @@ const RUNBOOK_PATH: &str = "docs/runbooks/proof-alarms.md";
 /// probes must not wait for the disk. The health monitor refreshes the cache once per second.
 #[derive(Debug, Default)]
 pub(super) struct OldestPendingBatchCache {
-    batch: Option<(u64, LogTime)>,
+    batch_number_and_log_time: Option<(u64, LogTime)>,
     is_loading: bool,
 }
 
@@ -55,19 +55,23 @@ impl Api {
         };
         let mut cache = self.oldest_pending_batch_cache(consumer);
         let Some(oldest) = oldest else {
-            cache.batch = None;
+            cache.batch_number_and_log_time = None;
             return None;
         };
-        if cache.batch.is_none_or(|(batch, _)| batch != oldest) && !std::mem::replace(&mut cache.is_loading, true) {
+        if cache.batch_number_and_log_time.is_none_or(|(batch, _)| batch != oldest)
+            && !std::mem::replace(&mut cache.is_loading, true)
+        {
             let (api, replica, state) = (self.clone(), replica.clone(), Arc::clone(replica.state()));
             self.spawn(async move {
                 // Ignore read errors, because a failing disk is reported by other conditions.
                 let record = offload(replica.compute(), move || state.batch_for_provers(oldest)).await.ok().flatten();
-                *api.oldest_pending_batch_cache(consumer) =
-                    OldestPendingBatchCache { batch: record.map(|it| (oldest, it.head.log_time)), is_loading: false };
+                *api.oldest_pending_batch_cache(consumer) = OldestPendingBatchCache {
+                    batch_number_and_log_time: record.map(|it| (oldest, it.head.log_time)),
+                    is_loading: false,
+                };
             });
         }
-        let (batch, since) = cache.batch?;
+        let (batch, since) = cache.batch_number_and_log_time?;
         drop(cache);
         Some((
             batch,
@@ -96,11 +100,11 @@ impl Api {
     fn proof_overdue_warning(&self, state: &LedgerState, proofs: &ProofProgress) -> Option<String> {
         let oldest = self.oldest_pending_batch(BatchConsumer::Provers);
         // Do not warn about pruned, unattested batches if they were pruned before the ledger had any prover.
-        let may_have_pruned_needed_batches = state.may_prune_unattested_batches() || proofs.attested_batch > 0;
+        let may_have_pruned_needed_batches = state.may_prune_unattested_batches() || proofs.attested_through_batch > 0;
         // From protocol 12, the `proof_gap` condition reports pruned unattested batches instead.
         if may_have_pruned_needed_batches
             && state.protocol() < Protocol::COVERAGE
-            && state.oldest_unattested_batch()? > proofs.attested_batch + 1
+            && state.oldest_unattested_batch()? > proofs.attested_through_batch + 1
         {
             let remedy = "Start a prover with a new key from a recent checkpoint. See docs/runbooks/pruning.md";
             return Some(format!("unattested batches have been pruned, so the provers cannot continue. {remedy}"));

@@ -11,9 +11,9 @@ use state::{ATTESTATIONS_MAX, AttestationRefusal, ProofProgress};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::streams::{send, stream_until_disconnected};
+use super::streams::{send_stream_item, stream_until_disconnected};
 use super::visible::EVIDENCE_RESOURCE_NAME;
-use super::{Api, Reader};
+use super::{Api, ReaderIdentity};
 use crate::gateway::ConfigureFault;
 
 /// The maximum number of batches buffered per stream. The limit is low because a batch may be as large as a bundle.
@@ -38,7 +38,7 @@ impl Api {
     /// Fails if the first batch is not available.
     pub async fn watch_evidence(
         &self,
-        reader: Reader,
+        reader: ReaderIdentity,
         from_batch: u64,
     ) -> Result<mpsc::Receiver<Result<EncodedBatch, Problem>>, Problem> {
         self.require_full_visibility(&reader, EVIDENCE_RESOURCE_NAME)?;
@@ -53,7 +53,7 @@ impl Api {
 
     async fn send_evidence(
         &self,
-        reader: &Reader,
+        reader: &ReaderIdentity,
         from_batch: u64,
         evidence: &mpsc::Sender<Result<EncodedBatch, Problem>>,
     ) -> Result<(), Problem> {
@@ -62,7 +62,7 @@ impl Api {
         loop {
             let newest = heads.borrow_and_update().batch;
             while next <= newest {
-                send(evidence, (next, self.evidence(reader, next).await?)).await?;
+                send_stream_item(evidence, (next, self.batch_evidence(reader, next).await?)).await?;
                 next += 1;
             }
             self.wait_for_stream_items(&mut heads).await?;
@@ -73,8 +73,8 @@ impl Api {
     ///
     /// # Errors
     /// Fails if the batch does not exist yet or was pruned, or the disk fails.
-    pub async fn evidence(&self, reader: &Reader, batch: u64) -> Result<Bytes, Problem> {
-        let found = self.read(reader, move |state| state.evidence(batch)).await?;
+    pub async fn batch_evidence(&self, reader: &ReaderIdentity, batch: u64) -> Result<Bytes, Problem> {
+        let found = self.read_visible_ledger(reader, move |state| state.batch_evidence(batch)).await?;
         found.ok_or_else(|| Problem::not_found("batch", batch.to_string()))
     }
 
@@ -86,7 +86,10 @@ impl Api {
     pub async fn submit_attestation(&self, attestation: Bytes) -> Result<(), Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
         let bytes = attestation.clone();
-        if let Some(refusal) = self.read(&Reader::anonymous(), move |state| state.attestation_refusal(&bytes)).await? {
+        if let Some(refusal) = self
+            .read_visible_ledger(&ReaderIdentity::anonymous(), move |state| state.attestation_refusal(&bytes))
+            .await?
+        {
             return if self.is_latest_attestation(&attestation).await? {
                 Ok(())
             } else {
@@ -113,7 +116,7 @@ impl Api {
     async fn is_latest_attestation(&self, attestation: &Bytes) -> Result<bool, Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
         let bytes = attestation.clone();
-        self.read(&Reader::anonymous(), move |state| Ok(state.is_last_attestation(&bytes))).await
+        self.read_visible_ledger(&ReaderIdentity::anonymous(), move |state| Ok(state.is_last_attestation(&bytes))).await
     }
 
     /// Returns the attestations that cover a batch, each with its number.
@@ -127,7 +130,7 @@ impl Api {
         consistency: Consistency,
     ) -> Result<Vec<(u64, Attestation)>, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(&Reader::anonymous(), move |state| state.batch_attestations(batch)).await
+        self.read_visible_ledger(&ReaderIdentity::anonymous(), move |state| state.batch_attestations(batch)).await
     }
 
     /// Returns up to `limit` attestations, starting at number `from`, and the number at which the next page starts.
@@ -145,7 +148,9 @@ impl Api {
         let requested_limit = usize::try_from(limit).unwrap_or(ATTESTATIONS_MAX);
         let limit = if requested_limit == 0 { ATTESTATIONS_MAX } else { requested_limit.min(ATTESTATIONS_MAX) };
         let (found, count) = self
-            .read(&Reader::anonymous(), move |state| Ok((state.attestations(from, limit)?, state.attestation_count())))
+            .read_visible_ledger(&ReaderIdentity::anonymous(), move |state| {
+                Ok((state.attestations(from, limit)?, state.attestation_count()))
+            })
             .await?;
         let next = found.last().map(|(number, _)| number + 1).filter(|next| *next <= count);
         Ok((found, next))
@@ -160,7 +165,7 @@ impl Api {
         &self,
         from: u64,
     ) -> Result<mpsc::Receiver<Result<EncodedAttestation, Problem>>, Problem> {
-        let newest = *self.replica()?.watch_attestations().borrow();
+        let newest = *self.replica()?.watch_attestation_count().borrow();
         self.refuse_stream_during_outage(from, newest)?;
         let (sender, attestations) = mpsc::channel(BUFFERED_ATTESTATIONS_MAX);
         let api = self.clone();
@@ -175,7 +180,7 @@ impl Api {
         from: u64,
         attestations: &mpsc::Sender<Result<EncodedAttestation, Problem>>,
     ) -> Result<(), Problem> {
-        let mut count = self.replica()?.watch_attestations();
+        let mut count = self.replica()?.watch_attestation_count();
         let mut next = if from == 0 { *count.borrow_and_update() + 1 } else { from };
         loop {
             // Mark the count as seen before reading, so that an attestation that arrives during the read wakes this
@@ -183,14 +188,16 @@ impl Api {
             count.mark_unchanged();
             loop {
                 let page = self
-                    .read(&Reader::anonymous(), move |state| state.attestations(next, ATTESTATIONS_PER_READ))
+                    .read_visible_ledger(&ReaderIdentity::anonymous(), move |state| {
+                        state.attestations(next, ATTESTATIONS_PER_READ)
+                    })
                     .await?;
                 if page.is_empty() {
                     break;
                 }
                 for numbered in page {
                     next = numbered.0 + 1;
-                    send(attestations, numbered).await?;
+                    send_stream_item(attestations, numbered).await?;
                 }
             }
             self.wait_for_stream_items(&mut count).await?;
@@ -223,7 +230,7 @@ pub(super) fn proof_status_to_wire(status: &ProofProgress) -> convert::ProofStat
     };
     convert::ProofStatus {
         attestations: status.attestation_count,
-        attested_batch: status.attested_batch,
+        attested_batch: status.attested_through_batch,
         required: status.required_prover_count,
         provers: status.progress_by_prover.iter().map(prover).collect(),
     }

@@ -61,7 +61,7 @@ impl RateLimitKey {
     #[must_use]
     pub fn from_caller(caller: &Caller) -> Self {
         caller
-            .peer
+            .tls_identity
             .subject()
             .map_or_else(|| Self::Address(truncate_to_network_prefix(caller.address)), Self::Certificate)
     }
@@ -158,7 +158,7 @@ struct RateLimits {
     clock: TokioClock,
     submission_limiter: Limiter,
     /// Limits how often each client is logged.
-    log_limiter: Limiter,
+    log_message_limiter: Limiter,
 }
 
 #[derive(Debug, Default)]
@@ -173,14 +173,14 @@ impl ClientRateLimiter {
         Self { limits: rate.map(|rate| Arc::new(RateLimits::new(rate))), counters: Arc::default() }
     }
 
-    /// Deducts `pieces` (units of one transaction or 4 KiB) from a client's rate allowance. In-process submissions have
-    /// no `client` and are not limited.
+    /// Deducts `permit_count` (units of one transaction or 4 KiB) from a client's rate allowance. In-process
+    /// submissions have no `client` and are not limited.
     ///
     /// # Errors
     /// Fails if the remaining allowance is insufficient. The error includes the retry delay.
-    pub(super) fn try_consume(&self, client: Option<&RateLimitKey>, pieces: u32) -> Result<(), Problem> {
+    pub(super) fn try_consume(&self, client: Option<&RateLimitKey>, permit_count: u32) -> Result<(), Problem> {
         let (Some(limits), Some(client)) = (&self.limits, client) else { return Ok(()) };
-        limits.try_consume(client, pieces).map_err(|delay| limits.rate_limited_problem(client, delay))
+        limits.try_consume(client, permit_count).map_err(|delay| limits.rate_limited_problem(client, delay))
     }
 
     /// Deducts `pieces` (units of one transaction or 4 KiB) from a streaming client's rate allowance, waiting until
@@ -217,7 +217,7 @@ impl ClientRateLimiter {
     }
 
     /// Counts refused submissions.
-    pub(super) fn count_refused(&self, client: Option<&RateLimitKey>, submissions: u64) {
+    pub(super) fn record_refused_submissions(&self, client: Option<&RateLimitKey>, submissions: u64) {
         if let Some(client) = client {
             self.counters.refusals.counter(client.kind()).add(submissions);
         }
@@ -236,7 +236,7 @@ impl ClientRateLimiter {
         let Some(limits) = self.limits else { return };
         loop {
             sleep(EVICTION_INTERVAL).await;
-            for limiter in [&limits.submission_limiter, &limits.log_limiter] {
+            for limiter in [&limits.submission_limiter, &limits.log_message_limiter] {
                 limiter.retain_recent();
                 limiter.shrink_to_fit();
             }
@@ -252,17 +252,17 @@ impl RateLimits {
         Self {
             rate,
             submission_limiter: RateLimiter::dashmap_with_clock(allowance, clock.clone()),
-            log_limiter: RateLimiter::dashmap_with_clock(log_quota, clock.clone()),
+            log_message_limiter: RateLimiter::dashmap_with_clock(log_quota, clock.clone()),
             clock,
         }
     }
 
-    /// Deducts `pieces` (units of one transaction or 4 KiB) from the client's rate allowance, or returns the time to
-    /// wait. A request larger than the burst size consumes one full burst.
-    fn try_consume(&self, client: &RateLimitKey, pieces: u32) -> Result<(), Duration> {
-        let pieces = NonZeroU32::new(pieces).unwrap_or(NonZeroU32::MIN).min(self.rate.burst_max);
+    /// Deducts `permit_count` (units of one transaction or 4 KiB) from the client's rate allowance, or returns the time
+    /// to wait. A request larger than the burst size consumes one full burst.
+    fn try_consume(&self, client: &RateLimitKey, permit_count: u32) -> Result<(), Duration> {
+        let permit_count = NonZeroU32::new(permit_count).unwrap_or(NonZeroU32::MIN).min(self.rate.burst_max);
         let check_result =
-            self.submission_limiter.check_key_n(client, pieces).expect("the request is capped at the burst size");
+            self.submission_limiter.check_key_n(client, permit_count).expect("the request is capped at the burst size");
         check_result.map_err(|until| until.wait_time_from(self.clock.now()).max(RETRY_DELAY_MIN))
     }
 
@@ -275,7 +275,7 @@ impl RateLimits {
     }
 
     fn log_limited_client(&self, client: &RateLimitKey) {
-        if self.log_limiter.check_key(client).is_ok() {
+        if self.log_message_limiter.check_key(client).is_ok() {
             let ClientRate { per_second_max, burst_max } = self.rate;
             tracing::info!(%client, per_second_max, burst_max, "a client exceeds its rate limit and is throttled or refused");
         }

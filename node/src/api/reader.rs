@@ -30,14 +30,14 @@ const VERIFIED_CREDENTIALS_MAX: usize = 4 * READ_CREDENTIALS_MAX;
 
 /// A caller whose read credentials are verified.
 #[derive(Debug, Clone)]
-pub struct Reader {
+pub struct ReaderIdentity {
     pub(super) peer: Peer,
     pub(super) parties: Arc<BTreeSet<Party>>,
     /// The earliest expiry time of the reader's credentials.
     pub(super) expires_at: Option<Instant>,
     credentials: Arc<[ReadCredential]>,
     /// The number of policy changes in the ledger when the credentials last passed the revocation check.
-    checked_policy_change_count: Option<u64>,
+    policy_change_count_at_last_check: Option<u64>,
 }
 
 /// The reason why a read credential does not match its party's current signing policy. If several credentials fail,
@@ -56,7 +56,7 @@ impl From<UnusableCredential> for Problem {
     }
 }
 
-impl Reader {
+impl ReaderIdentity {
     /// Creates a reader that has no read credentials.
     #[must_use]
     pub fn from_peer(peer: Peer) -> Self {
@@ -65,7 +65,7 @@ impl Reader {
             parties: Arc::default(),
             expires_at: None,
             credentials: Arc::default(),
-            checked_policy_change_count: None,
+            policy_change_count_at_last_check: None,
         }
     }
 
@@ -76,7 +76,7 @@ impl Reader {
 
     /// Fails if any of the reader's credentials has been revoked. This check may read from disk.
     pub(super) fn check_not_revoked(&self, state: &LedgerState) -> Result<(), Problem> {
-        if self.policy_change_count_if_stale(state).is_none() {
+        if self.policy_change_count_if_recheck_due(state).is_none() {
             return Ok(());
         }
         self.find_unusable_credential(state)?.map_or(Ok(()), |unusable| Err(unusable.into()))
@@ -84,9 +84,9 @@ impl Reader {
 
     /// Returns the ledger's total number of policy changes, or `None` if the reader's credentials do not need a new
     /// revocation check.
-    fn policy_change_count_if_stale(&self, state: &LedgerState) -> Option<u64> {
+    fn policy_change_count_if_recheck_due(&self, state: &LedgerState) -> Option<u64> {
         let changes = (!self.credentials.is_empty()).then(|| state.policy_summary().change_count);
-        changes.filter(|_| changes != self.checked_policy_change_count)
+        changes.filter(|_| changes != self.policy_change_count_at_last_check)
     }
 
     fn find_unusable_credential(&self, state: &LedgerState) -> Result<Option<UnusableCredential>, Problem> {
@@ -131,9 +131,13 @@ impl Api {
     /// # Errors
     /// Fails if a credential is invalid, there are too many credentials, or this node may not have applied their
     /// policies yet.
-    pub async fn authenticate_reader(&self, peer: Peer, encoded_credentials: &[Bytes]) -> Result<Reader, Problem> {
+    pub async fn authenticate_reader(
+        &self,
+        peer: Peer,
+        encoded_credentials: &[Bytes],
+    ) -> Result<ReaderIdentity, Problem> {
         if encoded_credentials.is_empty() || has_full_read_access(peer) {
-            return Ok(Reader::from_peer(peer));
+            return Ok(ReaderIdentity::from_peer(peer));
         }
         if encoded_credentials.len() > READ_CREDENTIALS_MAX {
             let message = format!(
@@ -159,8 +163,13 @@ impl Api {
         let remaining_ms = credentials.iter().map(|it| it.content.valid_until.unix_millis() - now.unix_millis()).min();
         let expires_at = remaining_ms.map(|remaining_ms| Instant::now() + Duration::from_millis(remaining_ms));
         let checked_policy_changes = credentials.iter().all(|it| it.policy_key.is_none()).then_some(0);
-        let mut reader =
-            Reader { peer, parties, expires_at, credentials, checked_policy_change_count: checked_policy_changes };
+        let mut reader = ReaderIdentity {
+            peer,
+            parties,
+            expires_at,
+            credentials,
+            policy_change_count_at_last_check: checked_policy_changes,
+        };
         let mut unusable_credential = self.check_credentials_against_policies(&mut reader).await?;
         if matches!(unusable_credential, Some(UnusableCredential::UnknownPolicy(_))) {
             // Catch up and check again, because this node may not have applied the credential's signing policy yet.
@@ -178,14 +187,14 @@ impl Api {
     /// credential. Skips the check if no policy has changed since it last passed.
     pub(super) async fn check_credentials_against_policies(
         &self,
-        reader: &mut Reader,
+        reader: &mut ReaderIdentity,
     ) -> Result<Option<UnusableCredential>, Problem> {
         let replica = self.replica()?;
         // Read the number of policy changes first, so that a change during this check triggers another check.
-        let Some(changes) = reader.policy_change_count_if_stale(replica.state()) else { return Ok(None) };
+        let Some(changes) = reader.policy_change_count_if_recheck_due(replica.state()) else { return Ok(None) };
         let (state, checked) = (Arc::clone(replica.state()), reader.clone());
         let unusable_credential = offload(replica.compute(), move || checked.find_unusable_credential(&state)).await?;
-        reader.checked_policy_change_count = unusable_credential.is_none().then_some(changes);
+        reader.policy_change_count_at_last_check = unusable_credential.is_none().then_some(changes);
         Ok(unusable_credential)
     }
 

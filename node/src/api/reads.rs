@@ -16,7 +16,7 @@ use state::{HoldingsCursor, LogConsistencyProof, OpenProposal, PROPOSALS_MAX};
 use tokio::time::{Instant, sleep};
 
 use super::visible::VisibleTerms;
-use super::{Api, READ_TIMEOUT, Reader, faults};
+use super::{Api, READ_TIMEOUT, ReaderIdentity, faults};
 use crate::replica::{self, FreshnessFault};
 
 /// Pause between two attempts at a read during an election.
@@ -62,13 +62,13 @@ impl Api {
     /// Fails if this node cannot provide the requested read consistency in time, or the disk fails.
     pub async fn transaction(
         &self,
-        reader: &Reader,
+        reader: &ReaderIdentity,
         id: TransactionId,
         consistency: Consistency,
         with_body: bool,
     ) -> Result<TransactionStatus, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(reader, move |state| {
+        self.read_visible_ledger(reader, move |state| {
             // Read the head first. A transaction found afterwards may be in a newer batch, and is then omitted from the
             // response.
             let head = state.head();
@@ -76,7 +76,7 @@ impl Api {
             let (sequenced, body) = found.map_or((None, None), |found| (Some((found.record, found.batch)), found.body));
             // Read the pruning boundary after the lookup, because a transaction that was not found may just have been
             // pruned.
-            Ok(TransactionStatus { sequenced, body, head, forgotten_until: state.pruned_until() })
+            Ok(TransactionStatus { sequenced, body, head, forgotten_until: state.history_pruned_until() })
         })
         .await
     }
@@ -102,9 +102,9 @@ impl Api {
     ///
     /// # Errors
     /// Fails if the transaction is not in the log, or no signed head covers it in time.
-    pub async fn receipt(&self, reader: &Reader, id: TransactionId) -> Result<Receipt, Problem> {
+    pub async fn receipt(&self, reader: &ReaderIdentity, id: TransactionId) -> Result<Receipt, Problem> {
         let replica = self.replica()?;
-        let is_known = || self.read(reader, move |state| Ok(state.transaction(&id, false)?.is_some()));
+        let is_known = || self.read_visible_ledger(reader, move |state| Ok(state.transaction(&id, false)?.is_some()));
         if !is_known().await? {
             // Another node may have returned the transaction's outcome before this node applied it.
             self.await_freshness(Consistency::Linearizable).await?;
@@ -138,7 +138,7 @@ impl Api {
             return Err(Problem::bad_request("old_size", "is larger than new_size"));
         }
         self.await_freshness(Consistency::AtLeast(new)).await?;
-        self.read(&Reader::anonymous(), move |state| state.consistency_proof(old, new)).await
+        self.read_visible_ledger(&ReaderIdentity::anonymous(), move |state| state.consistency_proof(old, new)).await
     }
 
     /// Returns a page of an owner's unspent outputs, starting after the cursor `after`.
@@ -147,7 +147,7 @@ impl Api {
     /// Fails if this node cannot provide the requested read consistency in time, or `after` is not a valid cursor.
     pub async fn holdings(
         &self,
-        reader: &Reader,
+        reader: &ReaderIdentity,
         owner: Party,
         after: Bytes,
         limit: u32,
@@ -162,7 +162,7 @@ impl Api {
         };
         self.await_freshness(consistency).await?;
         let limit = page_size(limit, HOLDINGS_PAGE_MAX);
-        let page = self.read(reader, move |state| state.holdings(&owner, after.as_ref(), limit)).await?;
+        let page = self.read_visible_ledger(reader, move |state| state.holdings(&owner, after.as_ref(), limit)).await?;
         let next = page.next_cursor.map(|cursor| Bytes::copy_from_slice(cursor.as_bytes()));
         Ok(Holdings { outputs: page.outputs, head: page.head, next })
     }
@@ -173,7 +173,7 @@ impl Api {
     /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn proposals(
         &self,
-        reader: &Reader,
+        reader: &ReaderIdentity,
         party: Party,
         after: Option<TermsId>,
         limit: u32,
@@ -181,8 +181,9 @@ impl Api {
     ) -> Result<Proposals, Problem> {
         self.await_freshness(consistency).await?;
         let limit = page_size(limit, PROPOSALS_MAX);
-        let page = self.read(reader, move |state| state.proposals(&party, after.as_ref(), limit)).await?;
-        let proposals: Vec<Proposal> = page.proposals.into_iter().map(convert_proposal).collect();
+        let page =
+            self.read_visible_ledger(reader, move |state| state.proposals(&party, after.as_ref(), limit)).await?;
+        let proposals: Vec<Proposal> = page.proposals.into_iter().map(to_client_proposal).collect();
         let next = proposals.last().filter(|_| page.has_more).map(|last| last.terms.id());
         Ok(Proposals { proposals, head: page.head, next, settled_by: None, refund: None })
     }
@@ -194,15 +195,15 @@ impl Api {
     /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn proposal(
         &self,
-        reader: &Reader,
+        reader: &ReaderIdentity,
         terms: TermsId,
         consistency: Consistency,
     ) -> Result<Proposals, Problem> {
         self.await_freshness(consistency).await?;
         let (VisibleTerms { open_proposal: found, settled_by, refund }, head) =
-            self.read(reader, move |state| Ok((state.terms_status(&terms)?, state.head()))).await?;
+            self.read_visible_ledger(reader, move |state| Ok((state.terms_status(&terms)?, state.head()))).await?;
         Ok(Proposals {
-            proposals: found.into_iter().map(convert_proposal).collect(),
+            proposals: found.into_iter().map(to_client_proposal).collect(),
             head,
             next: None,
             settled_by,
@@ -216,13 +217,13 @@ impl Api {
     /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn event_by_reference(
         &self,
-        reader: &Reader,
+        reader: &ReaderIdentity,
         party: Party,
         reference: SettlementReference,
         consistency: Consistency,
     ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(reader, move |state| state.event_by_reference(&party, &reference)).await
+        self.read_visible_ledger(reader, move |state| state.event_by_reference(&party, &reference)).await
     }
 
     /// Returns the description that the issuer has published for an asset, if any.
@@ -235,7 +236,7 @@ impl Api {
         consistency: Consistency,
     ) -> Result<Option<AssetDescription>, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(&Reader::anonymous(), move |state| state.asset_description(&asset)).await
+        self.read_visible_ledger(&ReaderIdentity::anonymous(), move |state| state.asset_description(&asset)).await
     }
 
     /// Returns the issuer's description of an asset, and whether the asset was used before it was described.
@@ -244,7 +245,8 @@ impl Api {
     /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn asset_status(&self, asset: AssetType, consistency: Consistency) -> Result<AssetStatus, Problem> {
         self.await_freshness(consistency).await?;
-        let record = self.read(&Reader::anonymous(), move |state| state.asset_record(&asset)).await?;
+        let record =
+            self.read_visible_ledger(&ReaderIdentity::anonymous(), move |state| state.asset_record(&asset)).await?;
         Ok(AssetStatus::new(record.description, record.was_used_before_description))
     }
 
@@ -253,13 +255,16 @@ impl Api {
     ///
     /// # Errors
     /// Fails if this node cannot provide the requested read consistency in time.
-    pub async fn signed_description(
+    pub async fn signed_asset_description(
         &self,
         asset: AssetType,
         consistency: Consistency,
     ) -> Result<Option<SignedDescription>, Problem> {
         self.await_freshness(consistency).await?;
-        let Some(found) = self.read(&Reader::anonymous(), move |state| state.asset_record(&asset)).await?.description
+        let Some(found) = self
+            .read_visible_ledger(&ReaderIdentity::anonymous(), move |state| state.asset_record(&asset))
+            .await?
+            .description
         else {
             return Ok(None);
         };
@@ -267,12 +272,12 @@ impl Api {
     }
 
     /// Returns the terms with the given id if they settled within the retained history.
-    pub async fn settled_terms(&self, reader: &Reader, terms: TermsId) -> Result<Option<Terms>, Problem> {
-        self.read(reader, move |state| state.settled_terms(&terms)).await
+    pub async fn settled_terms(&self, reader: &ReaderIdentity, terms: TermsId) -> Result<Option<Terms>, Problem> {
+        self.read_visible_ledger(reader, move |state| state.settled_terms(&terms)).await
     }
 }
 
-fn convert_proposal(open: OpenProposal) -> Proposal {
+fn to_client_proposal(open: OpenProposal) -> Proposal {
     Proposal { terms: open.terms, allocations: open.allocations }
 }
 

@@ -5,15 +5,15 @@ use proto::convert::{self, Balances, Consistency, REFERENCES_PER_LOOKUP_MAX};
 use proto::{Problem, ProblemKind, wire};
 use state::BalanceScan;
 
-use super::{Api, Reader};
+use super::{Api, ReaderIdentity};
 
 /// The maximum number of assets in one response, which limits its size to about a megabyte.
-const ASSETS_MAX: usize = 10_000;
+const ASSETS_PER_RESPONSE_MAX: usize = 10_000;
 
 impl Api {
     pub(crate) async fn balances(
         &self,
-        reader: &Reader,
+        reader: &ReaderIdentity,
         request: &wire::GetBalancesRequest,
     ) -> Result<wire::Balances, Problem> {
         let owner = convert::identifier("owner", &request.owner)?;
@@ -23,9 +23,13 @@ impl Api {
         // Each page is a separate job, so that a long scan stops when the caller disconnects.
         loop {
             let head;
-            (head, scan) = self.read(reader, move |state| Ok((state.scan_balances(&owner, &mut scan)?, scan))).await?;
-            if scan.balances().len() > ASSETS_MAX {
-                let message = format!("the party holds more than {ASSETS_MAX} assets: name one, or list its holdings");
+            (head, scan) = self
+                .read_visible_ledger(reader, move |state| Ok((state.scan_balances(&owner, &mut scan)?, scan)))
+                .await?;
+            if scan.balances().len() > ASSETS_PER_RESPONSE_MAX {
+                let message = format!(
+                    "the party holds more than {ASSETS_PER_RESPONSE_MAX} assets: name one, or list its holdings"
+                );
                 return Err(Problem::new(ProblemKind::MessageTooLarge, message));
             }
             if let Some(head) = head {
@@ -34,14 +38,20 @@ impl Api {
         }
     }
 
-    pub(crate) async fn find_position(&self, request: wire::FindPositionRequest) -> Result<wire::LogPosition, Problem> {
+    pub(crate) async fn find_log_position(
+        &self,
+        request: wire::FindPositionRequest,
+    ) -> Result<wire::LogPosition, Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
-        self.read(&Reader::anonymous(), move |state| state.find_position(request).map(Into::into)).await
+        self.read_visible_ledger(&ReaderIdentity::anonymous(), move |state| {
+            state.find_log_position(request).map(Into::into)
+        })
+        .await
     }
 
     pub(crate) async fn reference_statuses(
         &self,
-        reader: &Reader,
+        reader: &ReaderIdentity,
         references: &[wire::PartyReference],
     ) -> Result<wire::ReferenceStatuses, Problem> {
         if references.len() > REFERENCES_PER_LOOKUP_MAX {
@@ -52,7 +62,7 @@ impl Api {
         }
         let references: Vec<_> = references.iter().map(convert::reference).collect::<Result<_, _>>()?;
         self.await_freshness(Consistency::Linearizable).await?;
-        let statuses = self.read(reader, move |state| state.reference_statuses(&references)).await?;
+        let statuses = self.read_visible_ledger(reader, move |state| state.reference_statuses(&references)).await?;
         Ok(wire::ReferenceStatuses { statuses: statuses.iter().map(Into::into).collect() })
     }
 }

@@ -9,7 +9,7 @@ use ledger::{Party, SettlementReference, TermsId};
 use proto::Problem;
 use proto::convert::Consistency;
 
-use super::{Api, Reader};
+use super::{Api, ReaderIdentity};
 
 impl Api {
     /// Returns the status of a party's reference. If no reference is given, reports only how far references have been
@@ -19,30 +19,30 @@ impl Api {
     /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn reference_status(
         &self,
-        reader: &Reader,
+        reader: &ReaderIdentity,
         party_reference: Option<(Party, SettlementReference)>,
         consistency: Consistency,
     ) -> Result<ReferenceStatus, Problem> {
         self.await_freshness(consistency).await?;
         let Some((party, reference)) = party_reference else {
-            let (head, pruned) = self.replica()?.state().pruned_references();
+            let (head, pruned) = self.replica()?.state().head_and_pruned_references();
             return Ok(ReferenceStatus::absent(head, pruned));
         };
-        self.read(reader, move |state| state.reference_status(&party, &reference)).await
+        self.read_visible_ledger(reader, move |state| state.reference_status(&party, &reference)).await
     }
 
     /// Returns the status of the settlement reference that is attached to the open proposal for `terms`.
     ///
     /// # Errors
     /// Fails if this node cannot provide the requested read consistency in time.
-    pub async fn proposal_reference(
+    pub async fn proposal_reference_status(
         &self,
-        reader: &Reader,
+        reader: &ReaderIdentity,
         terms: TermsId,
         consistency: Consistency,
     ) -> Result<ReferenceStatus, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(reader, move |state| state.proposal_reference(&terms)).await
+        self.read_visible_ledger(reader, move |state| state.proposal_reference_status(&terms)).await
     }
 
     /// Returns the error for a reference that is unknown or has been pruned.
@@ -81,24 +81,25 @@ impl Api {
         }
         let is_below = |other: Option<u64>| keep_ms.is_some_and(|keep| other.is_none_or(|other| keep < other));
         if is_below(configuration.keep_history_ms) {
-            let history = format_period(configuration.keep_history_ms);
+            let history = format_retention_period(configuration.keep_history_ms);
             let reason = format!(
                 "is shorter than the history retention period ({history}): choose a longer period, or first run \
                  `seriatim admin keep-history`"
             );
             return Err(Problem::bad_request("keep_ms", reason));
         }
-        let (retention_text, previous_ms) = (format_period(keep_ms), replica.state().reference_retention_ms());
+        let (retention_text, previous_ms) =
+            (format_retention_period(keep_ms), replica.state().reference_retention_ms());
         let warning = format!("an instruction that is resubmitted after more than {retention_text} is PAID AGAIN");
         if is_below(previous_ms) && !allow_repeats {
             let reason = format!(
                 "is shorter than the current period ({}): {warning}, and pruned references cannot be recovered. \
                  Confirm with --allow-repeats",
-                format_period(previous_ms)
+                format_retention_period(previous_ms)
             );
             return Err(Problem::bad_request("keep_ms", reason));
         }
-        self.ensure_setting(Setting::KeepReferences(keep_ms).change()).await?;
+        self.ensure_setting_committed(Setting::KeepReferences(keep_ms).change()).await?;
         Ok(match keep_ms {
             Some(_) => format!("references are retained for {retention_text}: {warning}"),
             None => "references are retained for ever".to_owned(),
@@ -106,6 +107,6 @@ impl Api {
     }
 }
 
-fn format_period(keep_ms: Option<u64>) -> String {
+fn format_retention_period(keep_ms: Option<u64>) -> String {
     keep_ms.map_or("ever".to_owned(), |keep| humantime::format_duration(Duration::from_millis(keep)).to_string())
 }

@@ -21,14 +21,14 @@ use service::health::HealthReport;
 use state::{LedgerState, RestoreHold, RestoreHoldUpdate, StateFault};
 use tokio::time::Instant;
 
-use super::admin::CHANGE_TIMEOUT;
+use super::admin::CLUSTER_CHANGE_TIMEOUT;
 use super::{Api, faults};
 use crate::gateway::Lane;
 
 const CLUSTER_CLOSED_MESSAGE: &str = "the ledger was restored from a backup, which may have revived revoked keys, and is closed to all parties. \
     An operator must relay the lost policy changes with `seriatim admin reapply`, and then run `seriatim admin resume`";
 /// The retry delay suggested to clients while the cluster is closed after a restore.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
+const CLUSTER_CLOSED_RETRY_DELAY: Duration = Duration::from_secs(5);
 const RESUBMISSION_VALIDITY_MS_MAX: u64 = 60_000;
 /// The maximum number of parties that the node status lists as blocked after a restore.
 const LISTED_PARTIES_MAX: usize = 100;
@@ -138,9 +138,14 @@ impl Api {
         let valid_until = now.plus_millis(validity_ms.min(RESUBMISSION_VALIDITY_MS_MAX));
         let (_, bytes) = ReceivedTransaction::encode_policy_change(signed, head.group, valid_until, 0);
         let span = Span::child("submission", SpanKind::Internal, &Parent::current());
-        let decisions =
-            replica.gateway().submit(Lane::Bulk, vec![bytes.into()], Instant::now() + CHANGE_TIMEOUT, span, None);
-        match decisions.map_err(faults::from_refusal)?.await.unwrap_or_default().pop() {
+        let decisions = replica.gateway().submit(
+            Lane::Bulk,
+            vec![bytes.into()],
+            Instant::now() + CLUSTER_CHANGE_TIMEOUT,
+            span,
+            None,
+        );
+        match decisions.map_err(faults::from_admission_refusal)?.await.unwrap_or_default().pop() {
             Some(Decision::Sequenced { .. }) => Ok(ResubmissionOutcome::Committed),
             Some(Decision::Rejected(rejection)) => Ok(ResubmissionOutcome::Refused(rejection.to_string())),
             Some(Decision::Unknown(problem)) => Err(problem),
@@ -168,8 +173,11 @@ impl Api {
                 Problem { message, ..problem }
             })?;
         }
-        let hold = self.update_restore_hold(RestoreHoldUpdate::Resume { parties_to_unblock: unblock }).await?;
-        tracing::warn!(blocked = hold.blocked_parties.len(), "an operator has opened the restored cluster");
+        let hold = self.update_restore_hold(RestoreHoldUpdate::ReopenCluster { parties_to_unblock: unblock }).await?;
+        tracing::warn!(
+            blocked = hold.awaited_changes_by_blocked_party.len(),
+            "an operator has opened the restored cluster"
+        );
         Ok(blocked_parties_warning(&hold)
             .map_or("the cluster is open".to_owned(), |warning| format!("the cluster is open, but {warning}")))
     }
@@ -179,7 +187,7 @@ impl Api {
     async fn update_restore_hold(&self, update: RestoreHoldUpdate) -> Result<Arc<RestoreHold>, Problem> {
         let replica = self.replica()?;
         replica
-            .update_restore_hold(update, Instant::now() + CHANGE_TIMEOUT)
+            .update_restore_hold(update, Instant::now() + CLUSTER_CHANGE_TIMEOUT)
             .await
             .map_err(|fault| faults::from_configure_fault(&fault))?;
         self.await_freshness(Consistency::Linearizable).await?;
@@ -200,8 +208,10 @@ impl Api {
     pub(super) fn refuse_blocked_submission(&self, members: &[Bytes]) -> Result<(), Problem> {
         let Some(hold) = self.current_restore_hold()? else { return Ok(()) };
         members.iter().filter_map(|bytes| ReceivedTransaction::decode(bytes).ok()).try_for_each(|received| {
-            let change =
-                received.policy_change().map(|signed| &signed.change).filter(|change| !hold.awaits_change(change));
+            let change = received
+                .policy_change()
+                .map(|signed| &signed.change)
+                .filter(|change| !hold.awaits_policy_change(change));
             refuse_blocked_parties(
                 &hold,
                 received.transaction().body.signers.iter().chain(change.map(|change| &change.party)),
@@ -246,7 +256,7 @@ pub(super) fn restore_hold_to_wire(hold: &RestoreHold) -> wire::RestoreHold {
         batch: hold.last_restored_batch,
         size: hold.restored_log_size.get(),
         blocked: hold
-            .blocked_parties
+            .awaited_changes_by_blocked_party
             .keys()
             .take(LISTED_PARTIES_MAX)
             .map(|party| Bytes::copy_from_slice(party.as_bytes()))
@@ -256,13 +266,13 @@ pub(super) fn restore_hold_to_wire(hold: &RestoreHold) -> wire::RestoreHold {
 
 fn refuse_blocked_parties<'a>(hold: &RestoreHold, parties: impl IntoIterator<Item = &'a Party>) -> Result<(), Problem> {
     if hold.blocks_all_parties {
-        return Err(Problem::new(ProblemKind::NotInitialized, CLUSTER_CLOSED_MESSAGE).after(RETRY_DELAY));
+        return Err(Problem::new(ProblemKind::NotInitialized, CLUSTER_CLOSED_MESSAGE).after(CLUSTER_CLOSED_RETRY_DELAY));
     }
     parties.into_iter().find(|party| hold.blocks_party(party)).map_or(Ok(()), |party| Err(blocked_party_problem(party)))
 }
 
 fn blocked_parties_warning(hold: &RestoreHold) -> Option<String> {
-    let subject = match hold.blocked_parties.len() {
+    let subject = match hold.awaited_changes_by_blocked_party.len() {
         0 => return None,
         1 => "1 party is".to_owned(),
         count => format!("{count} parties are"),

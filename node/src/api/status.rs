@@ -38,9 +38,9 @@ pub enum Health {
     /// The node is lagging. The value is the number of committed entries that it has not applied.
     Lagging(u64),
     /// The cluster is new, and is still activating its protocol version and registering its members.
-    Forming,
+    FormingCluster,
     /// The node is waiting for the cluster to record its process start in the log.
-    RegisteringStart,
+    RegisteringProcessStart,
     /// The node is the only voter, and its clock is too far ahead.
     ClockJump(ClockJump),
     /// Another voter's ledger has diverged from this node's, and neither version has a majority.
@@ -50,7 +50,7 @@ pub enum Health {
     /// The node does not vote yet.
     Learner,
     /// A failing health check prevents the node from serving clients. The value is the check's name.
-    Impaired(&'static str),
+    CheckFailing(&'static str),
     /// The node serves clients and is up to date.
     Ready,
     /// The node is shutting down.
@@ -68,13 +68,13 @@ impl Health {
             Self::NotInitialized => "not_initialized",
             Self::NoLeader => "no_leader",
             Self::Lagging(_) => "lagging",
-            Self::Forming => "forming",
-            Self::RegisteringStart => "registering",
+            Self::FormingCluster => "forming",
+            Self::RegisteringProcessStart => "registering",
             Self::ClockJump(_) => "clock_leap",
             Self::HeadDisputed => "disputed",
             Self::AwaitingRestoreApproval => "awaiting_governors",
             Self::Learner => "learner",
-            Self::Impaired(condition) => condition,
+            Self::CheckFailing(condition) => condition,
             Self::Ready => return None,
             Self::Stopping => "stopping",
             Self::Stopped(_) => "stopped",
@@ -90,13 +90,13 @@ impl fmt::Display for Health {
             Self::NotInitialized => formatter.write_str("not initialized"),
             Self::NoLeader => formatter.write_str("no leader"),
             Self::Lagging(entries) => write!(formatter, "lagging by {entries} entries"),
-            Self::Forming => formatter.write_str("forming the cluster"),
-            Self::RegisteringStart => formatter.write_str("registering its start"),
+            Self::FormingCluster => formatter.write_str("forming the cluster"),
+            Self::RegisteringProcessStart => formatter.write_str("registering its start"),
             Self::ClockJump(leap) => leap.fmt(formatter),
             Self::HeadDisputed => formatter.write_str("its ledger is disputed"),
             Self::AwaitingRestoreApproval => formatter.write_str("awaiting the governors"),
             Self::Learner => formatter.write_str("learner"),
-            Self::Impaired(condition) => formatter.write_str(&condition.replace('_', " ")),
+            Self::CheckFailing(condition) => formatter.write_str(&condition.replace('_', " ")),
             Self::Ready => formatter.write_str("ready"),
             Self::Stopping => formatter.write_str("stopping"),
             Self::Stopped(reason) => write!(formatter, "stopped: {reason}"),
@@ -151,17 +151,17 @@ impl Api {
         }
         let health = health_from_raft_status(&replica.sequencer().status(), replica.sequencer().has_active_leader());
         if health == Health::Ready && self.is_forming() {
-            return Health::Forming;
+            return Health::FormingCluster;
         }
-        if health == Health::Ready && !replica.peers().is_registered() {
-            return Health::RegisteringStart;
+        if health == Health::Ready && !replica.peers().is_process_start_registered() {
+            return Health::RegisteringProcessStart;
         }
         let health = if health == Health::Ready && replica.state().awaits_restore_approval() {
             Health::AwaitingRestoreApproval
         } else {
             health
         };
-        replica.clock_leap().map_or(health, Health::ClockJump)
+        replica.clock_jump().map_or(health, Health::ClockJump)
     }
 
     /// Returns warnings about membership and configuration problems that an operator must fix.
@@ -177,7 +177,7 @@ impl Api {
             ));
         }
         warnings.extend(replica.warnings());
-        warnings.extend(replica.head_difference().map(|difference| difference.message));
+        warnings.extend(replica.head_divergence().map(|difference| difference.message));
         warnings
     }
 
@@ -248,7 +248,7 @@ impl Api {
             log_bytes: disk.log_bytes,
             ledger_bytes: disk.ledger_bytes,
             live_outputs: state.unspent_count(),
-            queued_transactions: saturating::to_u32(replica.gateway().queued_transactions()),
+            queued_transactions: saturating::to_u32(replica.gateway().queued_transaction_count()),
             health: self.health().to_string(),
             earliest_batch: state.earliest_batch(),
             earliest_evidence_batch: state.earliest_evidence_batch(),
@@ -258,13 +258,13 @@ impl Api {
             prover_reports: self.prover_reports(),
             keep_history_ms: state.configuration().keep_history_ms,
             keep_references_ms: state.reference_retention_ms(),
-            forgotten_references: state.pruned_references().1.map(Into::into),
+            forgotten_references: state.head_and_pruned_references().1.map(Into::into),
             proofs: Some((&proof_status_to_wire(&state.proof_status())).into()),
             protocol: u32::from(state.configuration().protocol.number()),
             protocol_newest: u32::from(state.newest_supported_protocol().number()),
             software_version: SOFTWARE_VERSION.to_owned(),
             incarnation: self.incarnation_bytes(),
-            incarnation_first_batch: state.registry().map_or(0, |registry| registry.first_batch),
+            incarnation_first_batch: state.disk_registry().map_or(0, |registry| registry.first_batch),
             warnings: self.warnings(),
             round_trips: replica.round_trips().by_member().into_iter().map(round_trip).collect(),
             integrity: Some(replica.integrity().status()),
@@ -308,8 +308,8 @@ impl Api {
             address: validator.address.as_str().to_owned(),
             key: validator.key.map(|key| key.as_bytes().to_vec().into()).unwrap_or_default(),
             state: format_validator_state(&validator.state),
-            in_flight: saturating::to_u32(validator.in_flight_count),
-            bundles: validator.certified_count,
+            in_flight: saturating::to_u32(validator.in_flight_bundle_count),
+            bundles: validator.certified_bundle_count,
         });
         Ok(wire::ValidatorSetInfo {
             epoch: set.epoch,

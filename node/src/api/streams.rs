@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 /// How long a client may stop reading before it is disconnected. The client can then resume where it stopped.
-const READER_TIMEOUT: Duration = Duration::from_secs(60);
+const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `sending` until it finishes or the client disconnects. An error is sent as the last item of the stream.
 pub(super) async fn stream_until_disconnected<T: Send, F>(
@@ -20,7 +20,7 @@ pub(super) async fn stream_until_disconnected<T: Send, F>(
     let streaming = async {
         if let Err(problem) = sending(sender.clone()).await {
             // Ignore a failure to send the error, because the client may have disconnected or stopped reading.
-            drop(timeout(READER_TIMEOUT, sender.send(Err(problem))).await);
+            drop(timeout(SLOW_CLIENT_TIMEOUT, sender.send(Err(problem))).await);
         }
     };
     tokio::select! {
@@ -33,11 +33,11 @@ pub(super) async fn stream_until_disconnected<T: Send, F>(
 ///
 /// # Errors
 /// Fails if the client has disconnected, or reads nothing within the timeout.
-pub(super) async fn send<T>(sender: &mpsc::Sender<Result<T, Problem>>, item: T) -> Result<(), Problem> {
-    match timeout(READER_TIMEOUT, sender.send(Ok(item))).await {
+pub(super) async fn send_stream_item<T>(sender: &mpsc::Sender<Result<T, Problem>>, item: T) -> Result<(), Problem> {
+    match timeout(SLOW_CLIENT_TIMEOUT, sender.send(Ok(item))).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(Problem::new(ProblemKind::Cancelled, "the client has disconnected")),
-        Err(_) => Err(Problem::new(ProblemKind::Overloaded, format!("nothing was read for {READER_TIMEOUT:?}"))),
+        Err(_) => Err(Problem::new(ProblemKind::Overloaded, format!("nothing was read for {SLOW_CLIENT_TIMEOUT:?}"))),
     }
 }
 
@@ -57,12 +57,12 @@ mod tests {
 
     async fn send_forever(sender: Sender) -> Result<(), Problem> {
         loop {
-            send(&sender, 7).await?;
+            send_stream_item(&sender, 7).await?;
         }
     }
 
     async fn send_once(sender: Sender) -> Result<(), Problem> {
-        send(&sender, 7).await?;
+        send_stream_item(&sender, 7).await?;
         Err(final_error())
     }
 

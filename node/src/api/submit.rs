@@ -18,9 +18,9 @@ use seams::saturating;
 use seams::traces::{Arrival, Span, SpanKind};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
-use validator::PolicyWork;
+use validator::PolicyValidationCost;
 
-use super::fair_queue::{AdmissionPermits, ClientActivity, RequestPart, split_request};
+use super::fair_queue::{AdmissionPermits, ClientActivity, SubmitRequestPart, split_request};
 use super::{Api, RateLimitKey, faults, privacy};
 use crate::gateway::{self, Lane};
 
@@ -32,7 +32,7 @@ const RESULTS_PER_MESSAGE_MAX: usize = 512;
 /// The number of unsent results at which a streaming submit call stops reading requests.
 const UNSENT_RESULTS_MAX: usize = 2 * RESULTS_PER_MESSAGE_MAX;
 /// How long a client may stop reading results before its streaming submit call is closed.
-const READER_TIMEOUT: Duration = Duration::from_secs(30);
+const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Api {
     /// Submits a request and waits for its outcomes. Submissions beyond the client's rate limit are refused.
@@ -65,7 +65,7 @@ impl Api {
                     }
                 }
             };
-            in_flight.extend(self.submit_each(client, slot, permits));
+            in_flight.extend(self.submit_request_part(client, slot, permits));
         }
         results.extend(in_flight.collect::<Vec<_>>().await);
         assert_eq!(results.len(), submissions, "every submission of a request has one result");
@@ -88,17 +88,17 @@ impl Api {
     async fn acquire_request_permits(
         &self,
         client: Option<&RateLimitKey>,
-        slot: &RequestPart,
+        slot: &SubmitRequestPart,
     ) -> Result<AdmissionPermits, Problem> {
         self.rate_limiter().try_consume(client, slot.permits_needed())?;
-        self.fair_queue().acquire_bounded(slot).await
+        self.fair_queue().acquire_for_unary_request(slot).await
     }
 
     /// Waits for the client's rate limit and acquires admission permits for one part of a streamed request.
     fn acquire_stream_permits(
         &self,
         client: Option<&RateLimitKey>,
-        slot: &RequestPart,
+        slot: &SubmitRequestPart,
         kind: ClientActivity,
     ) -> BoxFuture<'static, Result<AdmissionPermits, Problem>> {
         let rate_limit_wait = self.rate_limiter().consume_or_wait(client, slot.permits_needed(), slot.deadline);
@@ -142,10 +142,10 @@ impl Api {
             tokio::select! {
                 Some(permits) = OptionFuture::from(next_slot.as_mut().map(|(permits, _)| permits)), if !all_granted => {
                     if let Some((_, slot)) = next_slot.take() {
-                        in_flight.extend(self.submit_each(client, slot, permits));
+                        in_flight.extend(self.submit_request_part(client, slot, permits));
                     }
                 }
-                send_permit = timeout_at(last_read + READER_TIMEOUT, results.reserve()), if !ready.is_empty() => {
+                send_permit = timeout_at(last_read + SLOW_CLIENT_TIMEOUT, results.reserve()), if !ready.is_empty() => {
                     let Ok(Ok(send_permit)) = send_permit else { return };
                     let count = ready.len().min(RESULTS_PER_MESSAGE_MAX);
                     send_permit.send(ready.drain(..count).collect());
@@ -169,10 +169,10 @@ impl Api {
 
     /// Passes each submission in one part of a request to the gateway, in order, and returns futures for their
     /// outcomes. If `permits` is an error, every submission is refused with that error.
-    fn submit_each(
+    fn submit_request_part(
         &self,
         client: Option<&RateLimitKey>,
-        mut slot: RequestPart,
+        mut slot: SubmitRequestPart,
         permits: Result<AdmissionPermits, Problem>,
     ) -> Vec<impl Future<Output = SubmissionResult> + use<>> {
         let (mut permits, ready) = match permits {
@@ -180,7 +180,7 @@ impl Api {
             Err(problem) => {
                 let count = saturating::to_u64(slot.submissions.len());
                 if problem.kind == ProblemKind::RateLimited {
-                    self.rate_limiter().count_refused(client, count);
+                    self.rate_limiter().record_refused_submissions(client, count);
                 } else {
                     self.fair_queue().refused_submissions().add(count);
                 }
@@ -190,7 +190,7 @@ impl Api {
         if permits.is_some()
             && let Ok(replica) = self.replica()
         {
-            replica.gateway().transaction_metrics().stages.admission.record(slot.arrived_at.elapsed());
+            replica.gateway().transaction_metrics().stage_durations.admission.record(slot.arrived_at.elapsed());
         }
         let lane = permits.as_ref().map_or(Lane::Bulk, AdmissionPermits::lane);
         let submissions = std::mem::take(&mut slot.submissions);
@@ -210,7 +210,7 @@ impl Api {
         &self,
         lane: Lane,
         submission: &wire::Submission,
-        slot: &RequestPart,
+        slot: &SubmitRequestPart,
         permits: Option<AdmissionPermits>,
     ) -> Result<oneshot::Receiver<Vec<Decision>>, Problem> {
         let replica = self.replica()?;
@@ -230,7 +230,10 @@ impl Api {
         span.set("seriatim.node", || saturating::to_i64(replica.id()));
         span.past_until_now("admission", slot.arrived_at);
         let permits = permits.map(|permits| -> gateway::GatewayPermits { Box::new(permits) });
-        replica.gateway().submit(lane, members.to_vec(), slot.deadline, span, permits).map_err(faults::from_refusal)
+        replica
+            .gateway()
+            .submit(lane, members.to_vec(), slot.deadline, span, permits)
+            .map_err(faults::from_admission_refusal)
     }
 
     /// Refuses transactions that replicas would skip under the active protocol version.
@@ -240,13 +243,14 @@ impl Api {
             ReceivedTransaction::decode(bytes).is_ok_and(|received| !received.transaction().body.notes.is_empty())
         };
         let active = state.protocol();
-        let (feature, needed) = if active < Protocol::POLICIES && PolicyWork::estimate(members).uses_policies() {
-            ("signing policies", Protocol::POLICIES)
-        } else if active < Protocol::NOTES && members.iter().any(has_notes) {
-            ("references and descriptions", Protocol::NOTES)
-        } else {
-            return Ok(());
-        };
+        let (feature, needed) =
+            if active < Protocol::POLICIES && PolicyValidationCost::estimate(members).uses_policies() {
+                ("signing policies", Protocol::POLICIES)
+            } else if active < Protocol::NOTES && members.iter().any(has_notes) {
+                ("references and descriptions", Protocol::NOTES)
+            } else {
+                return Ok(());
+            };
         let message = format!(
             "{feature} need protocol version {needed}, which is not active yet: ask an operator to run `seriatim admin \
              raise-protocol`"
@@ -275,14 +279,14 @@ impl Api {
     /// # Errors
     /// Fails if a voter's ledger differs from this node's, and neither version has a majority.
     pub(super) fn refuse_if_head_disputed(&self) -> Result<(), Problem> {
-        let dispute = self.replica()?.head_difference().filter(|difference| difference.is_disputed);
+        let dispute = self.replica()?.head_divergence().filter(|difference| difference.is_local_head_disputed);
         dispute.map_or(Ok(()), |difference| Err(Problem::new(ProblemKind::NoLeader, difference.message)))
     }
 
     /// # Errors
     /// Fails if this node is the only voter, and has stopped sequencing because its clock jumped ahead.
     pub(super) fn refuse_if_clock_jumped(&self) -> Result<(), Problem> {
-        let leap = self.replica()?.clock_leap();
+        let leap = self.replica()?.clock_jump();
         leap.map_or(Ok(()), |leap| Err(Problem::new(ProblemKind::NoLeader, leap.to_string())))
     }
 }
@@ -302,12 +306,12 @@ async fn await_outcomes(
     };
     let with_ids = |decisions: Vec<Decision>| {
         assert_eq!(decisions.len(), transactions.len(), "every member of a submission has one decision");
-        transactions.iter().zip(decisions).map(|(bytes, decision)| with_transaction_id(bytes, decision)).collect()
+        transactions.iter().zip(decisions).map(|(bytes, decision)| decision_to_response(bytes, decision)).collect()
     };
     SubmissionResult { tag, answers: decisions.map(with_ids) }
 }
 
-fn with_transaction_id(bytes: &Bytes, decision: Decision) -> convert::Answer {
+fn decision_to_response(bytes: &Bytes, decision: Decision) -> convert::Answer {
     let transaction = match &decision {
         Decision::Sequenced { record, .. } => record.transaction,
         Decision::Rejected(_) | Decision::Unknown(_) => transaction_id(bytes),

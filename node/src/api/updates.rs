@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use injected_bugs::{InjectedBug, is_injected};
-use ledger::books::ChangeEvent;
+use ledger::books::BalanceChangeEvent;
 use ledger::{Head, OutcomeRecord, Party, SettlementEvent};
 use proto::convert::{Consistency, Consumed, Proposal, Update};
 use proto::privacy::CredentialRefusal;
@@ -25,9 +25,9 @@ use tokio::time::{Instant, timeout_at};
 use self::decoded::DecodedBatch;
 pub(super) use self::decoded::DecodedBatchCache;
 pub(super) use self::feed::BatchFeedHandle;
-use super::streams::{send, stream_until_disconnected};
+use super::streams::{send_stream_item, stream_until_disconnected};
 use super::visible::Visibility;
-use super::{Api, Reader};
+use super::{Api, ReaderIdentity};
 
 /// The maximum number of updates buffered per subscriber. The limit is low because an update may be as large as a
 /// bundle, and there may be thousands of subscribers.
@@ -35,7 +35,7 @@ const BUFFERED_UPDATES_MAX: usize = 1;
 
 /// How often an event subscriber receives a progress report while old batches are searched, so that it can distinguish
 /// a search from a stall.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The kind of data that a subscriber receives for each batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub enum UpdateContent {
     /// The subscriber receives all settlement events, but no outputs or proposals.
     Events,
     /// The subscriber receives an event for every change of holdings, with its effects.
-    Changes,
+    BalanceChanges,
 }
 
 /// The part of a batch that one subscriber's filter selects.
@@ -56,8 +56,8 @@ pub struct FilteredUpdate {
     pub update: Update,
     /// The settlement events that match the subscriber's filter.
     pub events: Vec<SettlementEvent>,
-    /// The events for changes of holdings. Empty unless the subscriber requested [`UpdateContent::Changes`].
-    pub changes: Vec<ChangeEvent>,
+    /// The events for changes of holdings. Empty unless the subscriber requested [`UpdateContent::BalanceChanges`].
+    pub balance_change_events: Vec<BalanceChangeEvent>,
 }
 
 /// Selects the batches, parties and content that a subscriber receives.
@@ -70,11 +70,11 @@ pub struct UpdateFilter {
     /// The kind of data to send for each batch.
     pub content: UpdateContent,
     /// Whether to include refunds whose counterparties are unknown because their proposals were pruned.
-    pub with_unattributed_refunds: bool,
+    pub includes_unattributed_refunds: bool,
     /// Whether to include the outcome records.
-    pub with_records: bool,
+    pub includes_outcome_records: bool,
     /// Whether to send the newest head as a progress report when the filter skips batches.
-    pub with_progress: bool,
+    pub includes_progress_reports: bool,
 }
 
 /// A filter that has been restricted to the data that its reader may see.
@@ -90,7 +90,7 @@ struct AuthorisedFilter {
 }
 
 impl AuthorisedFilter {
-    fn new(reader: &Reader, is_private: bool, mut filter: UpdateFilter) -> Result<Self, Problem> {
+    fn new(reader: &ReaderIdentity, is_private: bool, mut filter: UpdateFilter) -> Result<Self, Problem> {
         let (visibility, sends_every_batch) = (reader.visibility(is_private)?, filter.parties.is_empty());
         filter.parties.iter().try_for_each(|party| visibility.require_party(party))?;
         let Visibility::Parties(reader_parties) = visibility else {
@@ -105,7 +105,7 @@ impl AuthorisedFilter {
         if sends_every_batch {
             filter.parties.clone_from(reader_parties);
         }
-        filter.with_unattributed_refunds = false;
+        filter.includes_unattributed_refunds = false;
         Ok(Self { filter, sends_every_batch, is_party_scoped: true, needs_public_ledger: false })
     }
 }
@@ -118,7 +118,7 @@ impl Api {
     /// Fails if the reader may not see a watched party, or the first batch is not available.
     pub async fn watch_updates(
         &self,
-        reader: &Reader,
+        reader: &ReaderIdentity,
         watch: UpdateFilter,
     ) -> Result<mpsc::Receiver<Result<FilteredUpdate, Problem>>, Problem> {
         let authorised_filter = AuthorisedFilter::new(reader, self.replica()?.state().is_private(), watch)?;
@@ -169,7 +169,7 @@ impl Api {
     /// Sends updates until an error occurs. Cancellation safe, because `next` is always the first unsent batch.
     async fn send_updates(
         &self,
-        mut reader: Reader,
+        mut reader: ReaderIdentity,
         permitted: &AuthorisedFilter,
         next: &mut u64,
         updates: &mpsc::Sender<Result<FilteredUpdate, Problem>>,
@@ -179,24 +179,27 @@ impl Api {
             *next = self.replica()?.watch_heads().borrow().batch + 1;
         }
         loop {
-            let ((pending, newest), mut sent_at) = (subscription.take_pending(), Instant::now());
+            let ((pending, newest), mut sent_at) = (subscription.take_pending_batches(), Instant::now());
             let (first, last) = pending.map_or((1, 0), RangeInclusive::into_inner);
             let mut batches = pin!(self.stream_decoded_batches(first.max(*next), last, newest.batch));
             while let Some(decoded) = batches.next().await {
                 let decoded = decoded?;
                 // Check access after reading the batch, so that the policies are at least as recent as the batch.
                 self.check_access(&mut reader, permitted, decoded.is_private, *next).await?;
-                if permitted.is_party_scoped && watch.with_records {
-                    decoded.audiences.get_or_try_init(|| self.compute_audiences(&decoded)).await?;
+                if permitted.is_party_scoped && watch.includes_outcome_records {
+                    decoded.audiences_by_transaction.get_or_try_init(|| self.compute_audiences(&decoded)).await?;
                 }
-                if watch.content == UpdateContent::Changes {
-                    decoded.change_events.get_or_try_init(|| self.compute_change_events(&decoded)).await?;
+                if watch.content == UpdateContent::BalanceChanges {
+                    decoded
+                        .balance_change_events
+                        .get_or_try_init(|| self.compute_balance_change_events(&decoded))
+                        .await?;
                 }
-                let is_due = watch.content != UpdateContent::Outputs && sent_at.elapsed() >= PROGRESS_INTERVAL;
+                let is_due = watch.content != UpdateContent::Outputs && sent_at.elapsed() >= PROGRESS_REPORT_INTERVAL;
                 let update =
                     filter_batch(permitted, &decoded).or_else(|| is_due.then(|| progress_update(decoded.update.head)));
                 if let Some(update) = update {
-                    send(updates, update).await?;
+                    send_stream_item(updates, update).await?;
                     sent_at = Instant::now();
                     *next = decoded.update.head.batch + 1;
                 }
@@ -204,8 +207,8 @@ impl Api {
             if *next <= newest.batch {
                 let is_private = self.replica()?.state().is_private();
                 self.check_access(&mut reader, permitted, is_private, *next).await?;
-                if watch.with_progress {
-                    send(updates, progress_update(newest)).await?;
+                if watch.includes_progress_reports {
+                    send_stream_item(updates, progress_update(newest)).await?;
                 }
                 *next = newest.batch + 1;
             }
@@ -216,7 +219,7 @@ impl Api {
     /// Fails if a stream's reader has lost read access. The error tells the client to resume from batch `next`.
     async fn check_access(
         &self,
-        reader: &mut Reader,
+        reader: &mut ReaderIdentity,
         permitted: &AuthorisedFilter,
         is_private: bool,
         next: u64,
@@ -234,34 +237,35 @@ impl Api {
 }
 
 fn stream_ended_problem(next: u64, reason: &str) -> Problem {
-    CredentialRefusal::StreamEnded(next)
+    CredentialRefusal::StreamClosedBeforeBatch(next)
         .into_problem(format!("{reason}: resume the stream from batch {next} with valid read credentials"))
 }
 
 fn progress_update(head: Head) -> FilteredUpdate {
     let update = Update { head, created: Vec::new(), consumed: Vec::new(), records: Vec::new(), proposals: Vec::new() };
-    FilteredUpdate { update, events: Vec::new(), changes: Vec::new() }
+    FilteredUpdate { update, events: Vec::new(), balance_change_events: Vec::new() }
 }
 
 /// Returns the part of a batch that matches the subscriber's filter, or `None` if nothing matches.
 fn filter_batch(permitted: &AuthorisedFilter, decoded: &DecodedBatch) -> Option<FilteredUpdate> {
-    let (watch, DecodedBatch { update, index, .. }) = (&permitted.filter, decoded);
-    if watch.content == UpdateContent::Changes {
+    let (watch, DecodedBatch { update, party_indexes: index, .. }) = (&permitted.filter, decoded);
+    if watch.content == UpdateContent::BalanceChanges {
         let is_watched = |party: &Party| watch.parties.is_empty() || watch.parties.contains(party);
-        let (changes, index) = decoded.change_events.get()?;
-        let changes: Vec<_> = index.select(changes, watch).map(|it| it.filter_parties(is_watched)).collect();
-        return (!changes.is_empty()).then(|| FilteredUpdate { changes, ..progress_update(update.head) });
+        let (changes, index) = decoded.balance_change_events.get()?;
+        let changes: Vec<_> = index.matching_items(changes, watch).map(|it| it.filter_parties(is_watched)).collect();
+        return (!changes.is_empty())
+            .then(|| FilteredUpdate { balance_change_events: changes, ..progress_update(update.head) });
     }
-    let events = index.events.select(&update.events, watch);
+    let events = index.events.matching_items(&update.events, watch);
     if watch.content != UpdateContent::Outputs {
         let events: Vec<SettlementEvent> = events.cloned().collect();
         return (!events.is_empty()).then(|| FilteredUpdate { events, ..progress_update(update.head) });
     }
     let events = events.filter(|event| !event.references.is_empty()).cloned().collect();
-    let created = index.created_outputs.select(&update.created, watch).copied().collect();
+    let created = index.created_outputs.matching_items(&update.created, watch).copied().collect();
     let (consumed, proposals) = (
-        index.consumed_outputs.select(&update.consumed, watch),
-        index.proposals.select(&update.proposals, watch),
+        index.consumed_outputs.matching_items(&update.consumed, watch),
+        index.proposals.matching_items(&update.proposals, watch),
     );
     let proposal = |(entry, allocations): &(ledger::TermsEntry, Vec<ledger::view::LiveOutput>)| Proposal {
         terms: entry.terms.clone(),
@@ -271,14 +275,14 @@ fn filter_batch(permitted: &AuthorisedFilter, decoded: &DecodedBatch) -> Option<
         created,
         consumed: consumed.map(|(output, spender)| Consumed { output: *output, spender: *spender }).collect(),
         proposals: proposals.map(proposal).collect(),
-        records: if watch.with_records { visible_records(permitted, decoded) } else { Vec::new() },
+        records: if watch.includes_outcome_records { visible_records(permitted, decoded) } else { Vec::new() },
         head: update.head,
     };
     let is_relevant = permitted.sends_every_batch
         || !(filtered_update.created.is_empty()
             && filtered_update.consumed.is_empty()
             && filtered_update.proposals.is_empty());
-    is_relevant.then_some(FilteredUpdate { update: filtered_update, events, changes: Vec::new() })
+    is_relevant.then_some(FilteredUpdate { update: filtered_update, events, balance_change_events: Vec::new() })
 }
 
 /// Returns a batch's outcome records. A party-scoped subscriber gets only the records that one of its watched parties
@@ -287,7 +291,8 @@ fn visible_records(permitted: &AuthorisedFilter, decoded: &DecodedBatch) -> Vec<
     if !permitted.is_party_scoped || is_injected(InjectedBug::OtherPartiesRecordsDisclosed) {
         return decoded.record.records.clone();
     }
-    let with_audiences = decoded.record.records.iter().zip(decoded.audiences.get().into_iter().flatten());
+    let with_audiences =
+        decoded.record.records.iter().zip(decoded.audiences_by_transaction.get().into_iter().flatten());
     let visible = with_audiences.filter(|(_, audience)| !audience.is_disjoint(&permitted.filter.parties));
     visible.map(|(record, _)| record.clone()).collect()
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::Api;
 
 /// How long a member may take to report the version that it supports.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
+const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Api {
     /// Activates all protocol versions up to the newest one that this node supports, one after another. Safe to repeat: it
@@ -21,14 +21,14 @@ impl Api {
     ///
     /// # Errors
     /// Fails if a member does not support the version or does not respond, or no leader confirms the change.
-    pub async fn raise_protocol(&self) -> Result<String, Problem> {
+    pub async fn upgrade_protocol_after_formation(&self) -> Result<String, Problem> {
         self.await_formation().await?;
-        self.raise_protocol_to_newest().await
+        self.upgrade_protocol_to_newest().await
     }
 
-    /// Activates every protocol version that this node supports. Unlike [`Self::raise_protocol`], does not wait for the
-    /// cluster to finish forming.
-    pub(super) async fn raise_protocol_to_newest(&self) -> Result<String, Problem> {
+    /// Activates every protocol version that this node supports. Unlike [`Self::upgrade_protocol_after_formation`],
+    /// does not wait for the cluster to finish forming.
+    pub(super) async fn upgrade_protocol_to_newest(&self) -> Result<String, Problem> {
         let mut activated_version = None;
         while let Some(next) = self.activate_next_protocol().await? {
             activated_version = Some(next);
@@ -64,7 +64,7 @@ impl Api {
         let replica = self.replica()?;
         let members = replica.sequencer().status().members;
         let other_members = members.all().filter(|(id, _)| *id != replica.id());
-        let reasons = join_all(other_members.map(|(id, _)| self.unsupported_reason(id, next))).await;
+        let reasons = join_all(other_members.map(|(id, _)| self.protocol_unsupported_reason(id, next))).await;
         let newest = replica.state().newest_supported_protocol();
         let local_reason =
             (newest < next).then(|| format!("node {} supports only up to version {newest}", replica.id()));
@@ -77,14 +77,14 @@ impl Api {
     }
 
     /// Returns the reason why a member may not support the protocol version, or `None` if it does.
-    async fn unsupported_reason(&self, node: u64, required: Protocol) -> Option<String> {
+    async fn protocol_unsupported_reason(&self, node: u64, required: Protocol) -> Option<String> {
         let no_response = |cause: &dyn Display| {
             format!(
                 "node {node} did not report its supported version ({cause}): bring it back online or remove it, \
                  then try again"
             )
         };
-        let status = match timeout(MEMBER_TIMEOUT, self.fetch_member_status(node)).await {
+        let status = match timeout(MEMBER_STATUS_TIMEOUT, self.fetch_member_status(node)).await {
             Ok(Ok(status)) => status,
             Ok(Err(problem)) => return Some(no_response(&problem)),
             Err(elapsed) => return Some(no_response(&elapsed)),

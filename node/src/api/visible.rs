@@ -1,4 +1,5 @@
-//! Enforces read access to the ledger. Every read of the state goes through this module and requires a [`Reader`].
+//! Enforces read access to the ledger. Every read of the state goes through this module and requires a
+//! [`ReaderIdentity`].
 //!
 //! Unless the ledger is private, every reader sees everything. On a private ledger, only certain roles do, and a party
 //! sees only the transactions that involve it (see `ledger::audience`).
@@ -32,13 +33,13 @@ use proto::{Problem, ProblemKind, wire};
 use seams::offload;
 use service::access::{has_full_read_access, require_full_read_access};
 use state::{
-    AssetRecord, AttestationRefusal, BalanceScan, HoldingsCursor, HoldingsPage, LedgerState, LogConsistencyProof,
-    OpenProposal, OpenProposals, StateFault,
+    AssetDescriptionStatus, AttestationRefusal, BalanceScan, HoldingsCursor, HoldingsPage, LedgerState,
+    LogConsistencyProof, OpenProposal, OpenProposals, StateFault,
 };
 use tls::Peer;
 
 use super::policies::PolicySnapshot;
-use super::reader::Reader;
+use super::reader::ReaderIdentity;
 use super::{Api, faults};
 
 /// How much of the ledger a reader sees.
@@ -52,7 +53,7 @@ pub(super) enum Visibility<'a> {
 /// A view of the ledger state that enforces one reader's access rights.
 pub(super) struct VisibleLedger<'a> {
     state: &'a LedgerState,
-    reader: &'a Reader,
+    reader: &'a ReaderIdentity,
     is_private: bool,
 }
 
@@ -72,13 +73,13 @@ pub(super) struct VisibleTerms {
     pub(super) refund: Option<Refund>,
 }
 
-impl Reader {
+impl ReaderIdentity {
     /// # Errors
     /// Fails if the reader may not see any transaction.
     pub(super) fn visibility(&self, is_private: bool) -> Result<Visibility<'_>, Problem> {
         if !is_private || has_full_read_access(self.peer) {
             Ok(Visibility::Everything)
-        } else if self.peer == Peer::Plain {
+        } else if self.peer == Peer::WithoutTls {
             Err(Problem::new(ProblemKind::Forbidden, "the ledger is private, but this node runs without TLS"))
         } else if self.parties.is_empty() {
             Err(CredentialRefusal::Missing.into_problem(
@@ -113,9 +114,9 @@ impl Visibility<'_> {
 
 impl Api {
     /// Runs `read` on a compute thread, against the view of the ledger that `reader` may see.
-    pub(super) async fn read<T: Send + 'static>(
+    pub(super) async fn read_visible_ledger<T: Send + 'static>(
         &self,
-        reader: &Reader,
+        reader: &ReaderIdentity,
         read: impl FnOnce(&VisibleLedger<'_>) -> Result<T, Problem> + Send + 'static,
     ) -> Result<T, Problem> {
         let replica = self.replica()?;
@@ -133,7 +134,7 @@ impl Api {
     }
 
     /// Refuses a reader that may not see everything.
-    pub(super) fn require_full_visibility(&self, reader: &Reader, action: &str) -> Result<(), Problem> {
+    pub(super) fn require_full_visibility(&self, reader: &ReaderIdentity, action: &str) -> Result<(), Problem> {
         if self.replica()?.state().is_private() { require_full_read_access(reader.peer, action) } else { Ok(()) }
     }
 }
@@ -174,13 +175,13 @@ impl VisibleLedger<'_> {
         let decoded = bytes.and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
         let received =
             decoded.ok_or_else(|| faults::from_state_fault(StateFault::UnreadableRow("batches (transaction)")))?;
-        if visibility.includes_any(audience(record, &received)) {
+        if visibility.includes_any(transaction_audience(record, &received)) {
             return Ok(true);
         }
         if !received.transaction().body.intent.has_unnamed_counterparties() {
             return Ok(false);
         }
-        let update = self.state.batch_update(batch).map_err(faults::from_state_fault)?;
+        let update = self.state.batch_output_changes(batch).map_err(faults::from_state_fault)?;
         let counterparties = update.and_then(|update| update.counterparties().remove(&record.sequence));
         Ok(visibility.includes_any(counterparties.into_iter().flatten()))
     }
@@ -220,7 +221,7 @@ impl VisibleLedger<'_> {
         let visibility = self.visibility()?;
         let mut found = VisibleTerms {
             open_proposal: self.state.proposal(terms).map_err(faults::from_state_fault)?,
-            settled_by: self.state.settled_by(terms).map_err(faults::from_state_fault)?,
+            settled_by: self.state.settling_transaction_id(terms).map_err(faults::from_state_fault)?,
             refund: self.state.refund(terms).map_err(faults::from_state_fault)?,
         };
         if matches!(visibility, Visibility::Everything) || is_injected(InjectedBug::OtherPartiesTermsDisclosed) {
@@ -247,7 +248,7 @@ impl VisibleLedger<'_> {
     /// Returns the terms if they settled within the retained history.
     pub(super) fn settled_terms(&self, terms: &TermsId) -> Result<Option<Terms>, Problem> {
         let visibility = self.visibility()?;
-        let found = self.state.settlement(terms).map_err(faults::from_state_fault)?;
+        let found = self.state.find_settled_terms(terms).map_err(faults::from_state_fault)?;
         Ok(found.map(|(terms, _)| terms).filter(|terms| visibility.includes_any(terms.parties().into_iter())))
     }
 
@@ -282,7 +283,7 @@ impl VisibleLedger<'_> {
         Ok(statuses.into_iter().map(|status| visible_reference_status(visibility, status)).collect())
     }
 
-    pub(super) fn proposal_reference(&self, terms: &TermsId) -> Result<ReferenceStatus, Problem> {
+    pub(super) fn proposal_reference_status(&self, terms: &TermsId) -> Result<ReferenceStatus, Problem> {
         let visibility = self.visibility()?;
         Ok(visible_reference_status(
             visibility,
@@ -300,7 +301,7 @@ impl VisibleLedger<'_> {
         self.state.subtree_roots(subtrees).map_err(faults::from_state_fault)
     }
 
-    pub(super) fn evidence(&self, batch: u64) -> Result<Option<Bytes>, Problem> {
+    pub(super) fn batch_evidence(&self, batch: u64) -> Result<Option<Bytes>, Problem> {
         if self.is_private {
             require_full_read_access(self.reader.peer, EVIDENCE_RESOURCE_NAME)?;
         }
@@ -310,7 +311,7 @@ impl VisibleLedger<'_> {
 
 /// Returns the parties that appear in a transaction and may see it. A policy change has no signers, and is visible to
 /// the party whose policy it changes.
-pub(super) fn audience<'a>(
+pub(super) fn transaction_audience<'a>(
     record: &OutcomeRecord,
     received: &'a ReceivedTransaction,
 ) -> impl Iterator<Item = Party> + use<'a> {
@@ -332,7 +333,7 @@ impl VisibleLedger<'_> {
         self.state.head()
     }
 
-    pub(super) fn find_position(&self, request: wire::FindPositionRequest) -> Result<LogPosition, Problem> {
+    pub(super) fn find_log_position(&self, request: wire::FindPositionRequest) -> Result<LogPosition, Problem> {
         let read = |number| {
             let batch =
                 self.state.batch(number).and_then(|batch| batch.ok_or(StateFault::UnreadableRow("batches (missing)")));
@@ -340,7 +341,7 @@ impl VisibleLedger<'_> {
         };
         loop {
             let earliest = self.state.earliest_batch();
-            let found = LogPosition::find(request, (earliest, self.head()), read, |size| {
+            let found = LogPosition::resolve_request(request, (earliest, self.head()), read, |size| {
                 Ok(self.consistency_proof(size, size)?.old_root)
             });
             // Retry a failed search if more batches were pruned while it ran.
@@ -350,8 +351,8 @@ impl VisibleLedger<'_> {
         }
     }
 
-    pub(super) fn pruned_until(&self) -> LogTime {
-        self.state.pruned_until_time()
+    pub(super) fn history_pruned_until(&self) -> LogTime {
+        self.state.pruned_transaction_expiry_max()
     }
 
     pub(super) fn consistency_proof(&self, old: Sequence, new: Sequence) -> Result<LogConsistencyProof, Problem> {
@@ -362,7 +363,7 @@ impl VisibleLedger<'_> {
         self.state.asset_description(asset).map_err(faults::from_state_fault)
     }
 
-    pub(super) fn asset_record(&self, asset: &AssetType) -> Result<AssetRecord, Problem> {
+    pub(super) fn asset_record(&self, asset: &AssetType) -> Result<AssetDescriptionStatus, Problem> {
         self.state.asset_record(asset).map_err(faults::from_state_fault)
     }
 
@@ -394,7 +395,7 @@ impl VisibleLedger<'_> {
     }
 
     pub(super) fn attestations(&self, from: u64, limit: usize) -> Result<Vec<(u64, Bytes)>, Problem> {
-        self.state.attestations(from, limit).map_err(faults::from_state_fault)
+        self.state.encoded_attestation_page(from, limit).map_err(faults::from_state_fault)
     }
 
     pub(super) fn batch_attestations(&self, batch: u64) -> Result<Vec<(u64, Attestation)>, Problem> {

@@ -12,9 +12,9 @@ use storage::StorageFault;
 pub enum BackupFault {
     /// A repository of backups cannot be used.
     #[error("{message}")]
-    Repository {
+    RepositoryUnusable {
         /// The machine-readable error name, for `--json` output.
-        name: &'static str,
+        error_name: &'static str,
         /// A description of the cause and the remedy.
         message: String,
     },
@@ -89,63 +89,67 @@ pub enum BackupFault {
         detail: String,
     },
     /// The manifest's format belongs to another version of the binary.
-    #[error("manifest.json is in a format that this version cannot read: \"{found}\". Use the version that wrote it")]
+    #[error(
+        "manifest.json is in a format that this version cannot read: \"{declared_format}\". Use the version that wrote it"
+    )]
     FormatUnknown {
         /// The format that the manifest declares.
-        found: String,
+        declared_format: String,
     },
     /// A file of the backup is missing.
-    #[error("file {name} is missing. Use another backup")]
+    #[error("file {file_name} is missing. Use another backup")]
     FileMissing {
         /// The file's name.
-        name: String,
+        file_name: String,
     },
     /// A file has the wrong length.
-    #[error("file {name} has {found} bytes instead of {expected}. Use another backup")]
+    #[error("file {file_name} has {actual_bytes} bytes instead of {expected_bytes}. Use another backup")]
     FileLength {
         /// The file's name.
-        name: String,
+        file_name: String,
         /// The file's actual length in bytes.
-        found: u64,
+        actual_bytes: u64,
         /// The file's length in bytes according to the manifest.
-        expected: u64,
+        expected_bytes: u64,
     },
     /// A file is corrupt: its hash differs from the hash in the manifest.
-    #[error("file {name} is corrupt: its hash is {found} instead of {expected}. Use another backup")]
+    #[error("file {file_name} is corrupt: its hash is {actual_hash} instead of {expected_hash}. Use another backup")]
     FileDamaged {
         /// The file's name.
-        name: String,
+        file_name: String,
         /// The hash of the file's content.
-        found: String,
+        actual_hash: String,
         /// The hash in the manifest.
-        expected: String,
+        expected_hash: String,
     },
     /// There is a file that the manifest does not list.
-    #[error("file {name} does not belong to this backup: files of two backups may be mixed. Use another backup")]
+    #[error("file {file_name} does not belong to this backup: files of two backups may be mixed. Use another backup")]
     FileUnknown {
         /// The file's name.
-        name: String,
+        file_name: String,
     },
     /// The backup belongs to another ledger.
-    #[error("this is a backup of ledger \"{found}\", not of \"{expected}\"")]
+    #[error("this is a backup of ledger \"{actual_ledger}\", not of \"{expected_ledger}\"")]
     WrongLedger {
         /// The ledger's name in the backup.
-        found: String,
+        actual_ledger: String,
         /// The ledger name that the caller expected.
-        expected: String,
+        expected_ledger: String,
     },
     /// The files are intact, but do not hold a valid ledger state.
     #[error("the state in this backup cannot be used: {0}")]
     StateUnusable(#[source] StateFault),
     /// The state is not the one that the manifest describes.
-    #[error("the state in this backup does not match manifest.json: {property} is {found} instead of {expected}")]
+    #[error(
+        "the state in this backup does not match manifest.json: {property} is {state_value} instead of {manifest_value}"
+    )]
     StateDiffers {
         /// The name of the property that differs.
         property: &'static str,
         /// The property's value in the state.
-        found: String,
+        state_value: String,
         /// The property's value in the manifest.
-        expected: String,
+        manifest_value: String,
     },
     /// The signatures in a batch are invalid or unreadable.
     #[error(
@@ -162,36 +166,36 @@ pub enum BackupFault {
     },
     /// The head that the caller supplied for comparison contradicts the ledger in the backup.
     #[error(
-        "the given head contradicts this backup: at {size} transactions, the log's root is {found} in the backup and {expected} \
+        "the given head contradicts this backup: at {transaction_count} transactions, the log's root is {hash_in_backup} in the backup and {hash_in_head} \
          in the head. One of the two comes from a ledger that was forked or falsified"
     )]
     HeadContradicted {
         /// The number of transactions that the caller's head covers.
-        size: u64,
+        transaction_count: u64,
         /// The Merkle root or head hash according to the backup.
-        found: String,
+        hash_in_backup: String,
         /// The Merkle root or head hash according to the caller's head.
-        expected: String,
+        hash_in_head: String,
     },
     /// The head that the caller supplied for comparison is newer than the backup.
     #[error(
-        "the given head covers {head_size} transactions, but this backup ends after {backup_size}, so the later transactions are \
+        "the given head covers {head_transaction_count} transactions, but this backup ends after {backup_transaction_count}, so the later transactions are \
          missing"
     )]
     HeadNewer {
         /// The number of transactions that the caller's head covers.
-        head_size: u64,
+        head_transaction_count: u64,
         /// Number of transactions in the backup.
-        backup_size: u64,
+        backup_transaction_count: u64,
     },
     /// The head that the caller supplied for comparison refers to history that was pruned before the backup was taken.
     #[error(
-        "the given head covers {head_size} transactions, but the history in this backup begins later, with batch \
+        "the given head covers {head_transaction_count} transactions, but the history in this backup begins later, with batch \
          {earliest_batch}, so the two cannot be compared. Specify a newer head"
     )]
     HeadForgotten {
         /// The number of transactions that the caller's head covers.
-        head_size: u64,
+        head_transaction_count: u64,
         /// The oldest batch that the backup retains.
         earliest_batch: u64,
     },
@@ -207,13 +211,13 @@ pub enum BackupFault {
     /// The new node's id has been used before.
     #[error(
         "node {node} was a member of the ledger in this backup: give the new node an id that was never used. Used \
-         ids: {used_ids}"
+         ids: {used_node_ids}"
     )]
     NumberUsed {
         /// The node id that was used before.
         node: u64,
         /// All node ids that are known to have been used.
-        used_ids: String,
+        used_node_ids: String,
     },
     /// An earlier restore into this directory did not finish.
     #[error(
@@ -248,7 +252,7 @@ impl BackupFault {
     /// the variant names.
     pub const fn name(&self) -> &'static str {
         match self {
-            Self::Repository { name, .. } => name,
+            Self::RepositoryUnusable { error_name: name, .. } => name,
             Self::NotEmpty { .. } => "NotEmpty",
             Self::BrokenOff { .. } => "BrokenOff",
             Self::Interrupted { .. } => "Interrupted",

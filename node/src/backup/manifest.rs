@@ -29,27 +29,27 @@ pub struct BackupOrigin {
 /// A backup's validated metadata: the ledger name, origin, head, Raft position and list of files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupManifest {
-    cluster: String,
+    cluster_name: String,
     origin: BackupOrigin,
     head: Head,
-    position: AppliedPosition,
+    applied_position: AppliedPosition,
     snapshot_manifest: Manifest,
 }
 
 /// The manifest fields that are parsed. All other fields are informational and can be derived from these.
 #[derive(Debug, Deserialize)]
-struct ManifestFields {
+struct ManifestJson {
     cluster: String,
     origin: BackupOrigin,
     /// The head's canonical bytes, in hexadecimal.
     head_bytes: String,
     /// The snapshot's position in the log, as the node encoded it, in hexadecimal.
     label: String,
-    files: Vec<FileFields>,
+    files: Vec<FileEntryJson>,
 }
 
 #[derive(Debug, Deserialize)]
-struct FileFields {
+struct FileEntryJson {
     name: String,
     bytes: u64,
     blake3: String,
@@ -70,7 +70,7 @@ impl BackupManifest {
         }
         let position = AppliedPosition::decode(snapshot.label())
             .ok_or_else(|| corrupt_manifest_fault("its log position cannot be read"))?;
-        Ok(Self { cluster, origin, head, position, snapshot_manifest: snapshot })
+        Ok(Self { cluster_name: cluster, origin, head, applied_position: position, snapshot_manifest: snapshot })
     }
 
     /// Builds the manifest from the first message of a node's backup stream.
@@ -87,8 +87,8 @@ impl BackupManifest {
     }
 
     /// The ledger's name.
-    pub fn cluster(&self) -> &str {
-        &self.cluster
+    pub fn cluster_name(&self) -> &str {
+        &self.cluster_name
     }
 
     /// Where and when the backup was taken.
@@ -102,8 +102,8 @@ impl BackupManifest {
     }
 
     /// The last log entry that the backup reflects, and the members at that point.
-    pub const fn position(&self) -> &AppliedPosition {
-        &self.position
+    pub const fn applied_position(&self) -> &AppliedPosition {
+        &self.applied_position
     }
 
     /// Returns the manifest of the snapshot's files.
@@ -113,11 +113,11 @@ impl BackupManifest {
 
     /// The content of the manifest file.
     pub fn to_json(&self) -> Value {
-        let EntryId { term, node, index } = self.position.last_entry;
+        let EntryId { term, node, index } = self.applied_position.last_entry;
         let file = |file: &FileEntry| json!({ "name": file.name(), "bytes": file.length(), "blake3": file.hash().to_hex().as_str() });
         json!({
             "format": MANIFEST_FORMAT,
-            "cluster": self.cluster,
+            "cluster": self.cluster_name,
             "origin": self.origin,
             "head": json::head(&self.head),
             "head_bytes": hex::encode(canonical_bytes(&self.head)),
@@ -138,9 +138,9 @@ impl BackupManifest {
             serde_json::from_slice(content).map_err(|fault| corrupt_manifest_fault(fault.to_string()))?;
         let format = value.get("format").and_then(Value::as_str).unwrap_or_default();
         if format != MANIFEST_FORMAT {
-            return Err(BackupFault::FormatUnknown { found: format.to_owned() });
+            return Err(BackupFault::FormatUnknown { declared_format: format.to_owned() });
         }
-        let fields: ManifestFields =
+        let fields: ManifestJson =
             serde_json::from_value(value.clone()).map_err(|fault| corrupt_manifest_fault(fault.to_string()))?;
         let head = decode_hex("head_bytes", &fields.head_bytes)?;
         let head = Head::try_from_slice(&head)
@@ -161,7 +161,7 @@ fn decode_hex(field: &str, text: &str) -> Result<Vec<u8>, BackupFault> {
     hex::decode(text).map_err(|fault| corrupt_manifest_fault(format!("{field}: {fault}")))
 }
 
-fn parse_file_entry(FileFields { name, bytes, blake3 }: FileFields) -> Result<FileEntry, BackupFault> {
+fn parse_file_entry(FileEntryJson { name, bytes, blake3 }: FileEntryJson) -> Result<FileEntry, BackupFault> {
     let hash = decode_hex("blake3", &blake3)?;
     let hash = <[u8; 32]>::try_from(hash)
         .map_err(|_length| corrupt_manifest_fault(format!("the hash of {name} is invalid")))?;

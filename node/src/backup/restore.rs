@@ -122,7 +122,7 @@ fn restore_files(
     progress: BackupProgressCallback<'_>,
 ) -> Result<RestoreSummary, BackupFault> {
     let manifest = backup.manifest();
-    let identity = data_dir_identity(manifest.cluster(), successor.node);
+    let identity = data_dir_identity(manifest.cluster_name(), successor.node);
     let state = backup.copy_and_open_state(&successor.data_dir.join(LEDGER_DIRECTORY), &identity, progress)?;
     let contents = summarise_state(&state);
     if contents.used_node_ids.contains(&successor.node) {
@@ -133,7 +133,7 @@ fn restore_files(
     let log = SegmentLog::open(&successor.data_dir.join(LOG_DIRECTORY), &identity, LogOptions::default())?;
     let log_start =
         futures::executor::block_on(bootstrap_log(&state, &log, successor.node, successor.address.clone()))?;
-    let index = start_new_incarnation(&state, &log_start, &OsEntropy, &backup.hashing_progress(progress))?;
+    let index = start_new_incarnation(&state, &log_start, &OsEntropy, &backup.hashing_progress_callback(progress))?;
     let restore_point = state.governance_status([]).restored;
     let contents = BackupContents { state_hash: restore_point.map(|restore_point| restore_point.state), ..contents };
     Ok(RestoreSummary {
@@ -181,10 +181,10 @@ async fn bootstrap_log(
     node: NodeId,
     address: Address,
 ) -> Result<AppliedPosition, BackupFault> {
-    let applied_position = state.position().and_then(|position| AppliedPosition::decode(&position));
+    let applied_position = state.applied_raft_position().and_then(|position| AppliedPosition::decode(&position));
     let applied_position = applied_position.ok_or(BackupFault::Succession(BootstrapFault::MembershipUnreadable))?;
     bootstrap_after_restore(log, &applied_position, node, address).await.map_err(|fault| match fault {
-        BootstrapFault::NumberUsed(node) => id_reused_fault(node, &summarise_state(state).used_node_ids),
+        BootstrapFault::NodeIdAlreadyUsed(node) => id_reused_fault(node, &summarise_state(state).used_node_ids),
         fault @ (BootstrapFault::LogNotEmpty | BootstrapFault::MembershipUnreadable | BootstrapFault::Storage(_)) => {
             BackupFault::Succession(fault)
         }
@@ -210,5 +210,5 @@ fn id_reused_fault(node: NodeId, nodes: &BTreeSet<NodeId>) -> BackupFault {
     let mut used_ids: BTreeSet<NodeId> = nodes.clone();
     used_ids.insert(node);
     let used_ids: Vec<String> = used_ids.iter().map(ToString::to_string).collect();
-    BackupFault::NumberUsed { node, used_ids: used_ids.join(", ") }
+    BackupFault::NumberUsed { node, used_node_ids: used_ids.join(", ") }
 }

@@ -10,7 +10,7 @@ use state::{LedgerState, StateFault};
 use super::{BackupFault, BackupProgressCallback};
 
 /// The approximate total size of the batches whose signatures are verified together, in bytes.
-const VERIFICATION_GROUP_BYTES: usize = 1024 * 1024;
+const BYTES_PER_VERIFICATION_ROUND: usize = 1024 * 1024;
 /// The estimated size of a batch record without its bundle.
 const RECORD_OVERHEAD_BYTES: usize = 1024;
 
@@ -23,7 +23,7 @@ pub fn verify_signatures(records: &[&BatchRecord]) -> Result<u64, BackupFault> {
     while !rest.is_empty() {
         let mut group_bytes = 0;
         let fits = |record: &&&BatchRecord| {
-            let has_room = group_bytes < VERIFICATION_GROUP_BYTES;
+            let has_room = group_bytes < BYTES_PER_VERIFICATION_ROUND;
             group_bytes += estimated_bytes(record);
             has_room
         };
@@ -53,7 +53,7 @@ pub(super) fn verify_history_signatures(
         let record = state.batch_for_provers(batch)?.ok_or_else(missing)?;
         group_bytes += estimated_bytes(&record);
         group.push(record);
-        if group_bytes >= VERIFICATION_GROUP_BYTES || batch == last {
+        if group_bytes >= BYTES_PER_VERIFICATION_ROUND || batch == last {
             signatures += verify_signatures(&group.iter().map(|record| &**record).collect::<Vec<_>>())?;
             (group, group_bytes) = (Vec::new(), 0);
             let done = u128::from(total_bytes) * u128::from(batch + 1 - first) / u128::from(last + 1 - first);

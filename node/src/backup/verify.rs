@@ -24,7 +24,7 @@ const READ_BUFFER_BYTES: usize = 1024 * 1024;
 /// backup's directory.
 const SCRATCH_DIRECTORY: &str = "verify.partial";
 /// The owner identity that is stored in the temporary verification database in place of a node's identity.
-const SCRATCH_OWNER: &[u8] = b"verification of a backup";
+const SCRATCH_DATABASE_IDENTITY: &[u8] = b"verification of a backup";
 
 /// A source of backup content, which need not be a plain directory.
 pub trait BackupSource: std::fmt::Debug + Send + Sync {
@@ -75,7 +75,7 @@ pub struct BackupContents {
     /// The ids of all nodes that ever registered a key. These ids must not be reused.
     pub used_node_ids: BTreeSet<u64>,
     /// The keys of all registered nodes and of the governors.
-    pub keys: BTreeSet<ledger::Party>,
+    pub node_and_governor_keys: BTreeSet<ledger::Party>,
     /// The number of configured validators.
     pub validator_count: usize,
     /// The number of certificates that a bundle needs.
@@ -126,7 +126,7 @@ impl Backup {
         &self.manifest
     }
 
-    fn path(&self, file: &FileEntry) -> PathBuf {
+    fn file_path(&self, file: &FileEntry) -> PathBuf {
         self.directory.join(FILES_DIRECTORY).join(file.name())
     }
 
@@ -134,34 +134,38 @@ impl Backup {
         let snapshot = self.manifest.snapshot_manifest();
         for file in snapshot.files() {
             let name = file.name().to_owned();
-            let path = self.path(file);
+            let path = self.file_path(file);
             let found = match fs::metadata(&path) {
                 Ok(found) => found.len(),
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                    return Err(BackupFault::FileMissing { name });
+                    return Err(BackupFault::FileMissing { file_name: name });
                 }
                 Err(error) => return Err(io_fault("reading a file's size", &path)(error)),
             };
             if found != file.length() {
-                return Err(BackupFault::FileLength { name, found, expected: file.length() });
+                return Err(BackupFault::FileLength {
+                    file_name: name,
+                    actual_bytes: found,
+                    expected_bytes: file.length(),
+                });
             }
         }
         match list_directory(&self.directory.join(FILES_DIRECTORY))?
             .into_iter()
             .find(|name| snapshot.file(name).is_none())
         {
-            Some(name) => Err(BackupFault::FileUnknown { name }),
+            Some(name) => Err(BackupFault::FileUnknown { file_name: name }),
             None => Ok(()),
         }
     }
 
     /// Returns an error if the backup belongs to another ledger.
     pub fn require_ledger(&self, cluster: &str) -> Result<(), BackupFault> {
-        let found = self.manifest.cluster();
+        let found = self.manifest.cluster_name();
         if found == cluster {
             return Ok(());
         }
-        Err(BackupFault::WrongLedger { found: found.to_owned(), expected: cluster.to_owned() })
+        Err(BackupFault::WrongLedger { actual_ledger: found.to_owned(), expected_ledger: cluster.to_owned() })
     }
 
     /// Verifies the backup's files, ledger state and signatures. If the caller supplies an independently obtained head,
@@ -197,7 +201,7 @@ impl Backup {
     pub fn policy_records_from(&self, first: Sequence) -> Result<Vec<PolicyRecord>, BackupFault> {
         let mut records = Vec::new();
         self.with_scratch_directory(None, |target| {
-            self.open_snapshot(target, SCRATCH_OWNER, &|_, _| {})?.visit_stored_policy_records(|record| {
+            self.open_snapshot(target, SCRATCH_DATABASE_IDENTITY, &|_, _| {})?.visit_stored_policy_records(|record| {
                 records.extend((record.sequence >= first).then_some(record));
                 Ok(())
             })
@@ -210,7 +214,7 @@ impl Backup {
     /// # Errors
     /// Fails if a file differs from the manifest, or the directory cannot be written.
     pub fn open_state(&self, directory: &Path) -> Result<LedgerState, BackupFault> {
-        self.open_snapshot(directory, SCRATCH_OWNER, &|_, _| {})
+        self.open_snapshot(directory, SCRATCH_DATABASE_IDENTITY, &|_, _| {})
     }
 
     pub(super) fn lost_policy_changes(&self, restored: &Head) -> Result<LostPolicyChanges, BackupFault> {
@@ -240,21 +244,21 @@ impl Backup {
         seen: Option<&Head>,
         progress: BackupProgressCallback<'_>,
     ) -> Result<(BackupContents, bool), BackupFault> {
-        let state = self.open_snapshot(target, SCRATCH_OWNER, progress)?;
+        let state = self.open_snapshot(target, SCRATCH_DATABASE_IDENTITY, progress)?;
         verify_policy_records(&state)?;
         let retained_signatures =
             verify_history_signatures(&state, self.manifest.snapshot_manifest().total_bytes(), progress)?;
         let signatures = retained_signatures + self.source.roll_forward(&state, progress)?;
         if let Some(given) = given {
-            self.compare_head(&state, given)?;
+            self.check_consistency_with_head(&state, given)?;
         }
-        let has_seen = match seen.map(|seen| self.compare_head(&state, seen)) {
+        let has_seen = match seen.map(|seen| self.check_consistency_with_head(&state, seen)) {
             None | Some(Err(BackupFault::HeadNewer { .. } | BackupFault::HeadForgotten { .. })) => false,
             Some(compared) => compared.map(|()| seen.is_some_and(|seen| seen.batch <= state.head().batch))?,
         };
         let point = state
             .governed_settings()
-            .map(|_| state.compute_restore_point(&self.hashing_progress(progress)))
+            .map(|_| state.compute_restore_point(&self.hashing_progress_callback(progress)))
             .transpose()?;
         Ok((
             BackupContents {
@@ -267,7 +271,7 @@ impl Backup {
     }
 
     /// Returns a progress callback for hashing the state, which uses the size of the files as the estimated total.
-    pub(super) fn hashing_progress<'a>(&self, progress: BackupProgressCallback<'a>) -> impl Fn(u64) + 'a {
+    pub(super) fn hashing_progress_callback<'a>(&self, progress: BackupProgressCallback<'a>) -> impl Fn(u64) + 'a {
         let total = self.manifest.snapshot_manifest().total_bytes();
         move |done| progress(done, total.max(done))
     }
@@ -303,9 +307,9 @@ impl Backup {
             Err(StorageFault::SnapshotMismatch { detail }) => return Err(BackupFault::TablesCorrupt { detail }),
             finished => finished?,
         }
-        let ledger = LedgerIdentity { cluster: ClusterId::of_name(self.manifest.cluster()), group: 0 };
+        let ledger = LedgerIdentity { cluster: ClusterId::of_name(self.manifest.cluster_name()), group: 0 };
         let state = LedgerState::open(Arc::new(kv), ledger, Limits::V1).map_err(BackupFault::StateUnusable)?;
-        self.check_state(&state)?;
+        self.check_state_matches_manifest(&state)?;
         Ok(state)
     }
 
@@ -332,42 +336,54 @@ impl Backup {
             return Ok(());
         }
         let (found, expected) = (found.to_hex().to_string(), expected.to_hex().to_string());
-        Err(BackupFault::FileDamaged { name: file.name().to_owned(), found, expected })
+        Err(BackupFault::FileDamaged { file_name: file.name().to_owned(), actual_hash: found, expected_hash: expected })
     }
 
-    fn check_state(&self, state: &LedgerState) -> Result<(), BackupFault> {
+    fn check_state_matches_manifest(&self, state: &LedgerState) -> Result<(), BackupFault> {
         let (found, expected) = (state.head(), self.manifest.head());
         if found != *expected {
             let describe = |head: &Head| format!("batch {} with hash {}", head.batch, head.hash());
             return Err(BackupFault::StateDiffers {
                 property: "the head",
-                found: describe(&found),
-                expected: describe(expected),
+                state_value: describe(&found),
+                manifest_value: describe(expected),
             });
         }
-        let (found, expected) = (state.position().unwrap_or_default(), self.manifest.snapshot_manifest().label());
+        let (found, expected) =
+            (state.applied_raft_position().unwrap_or_default(), self.manifest.snapshot_manifest().label());
         if found != *expected {
             let (found, expected) = (hex::encode(found), hex::encode(expected));
-            return Err(BackupFault::StateDiffers { property: "the position in the log", found, expected });
+            return Err(BackupFault::StateDiffers {
+                property: "the position in the log",
+                state_value: found,
+                manifest_value: expected,
+            });
         }
         Ok(())
     }
 
-    fn compare_head(&self, state: &LedgerState, given: &Head) -> Result<(), BackupFault> {
+    fn check_consistency_with_head(&self, state: &LedgerState, given: &Head) -> Result<(), BackupFault> {
         let backup_head = state.head();
         if given.cluster != backup_head.cluster {
-            let (found, expected) = (self.manifest.cluster().to_owned(), given.cluster.to_string());
-            return Err(BackupFault::WrongLedger { found, expected });
+            let (found, expected) = (self.manifest.cluster_name().to_owned(), given.cluster.to_string());
+            return Err(BackupFault::WrongLedger { actual_ledger: found, expected_ledger: expected });
         }
         if given.size > backup_head.size {
-            return Err(BackupFault::HeadNewer { head_size: given.size.get(), backup_size: backup_head.size.get() });
+            return Err(BackupFault::HeadNewer {
+                head_transaction_count: given.size.get(),
+                backup_transaction_count: backup_head.size.get(),
+            });
         }
         let contradiction_error = |found: String, expected: String| {
-            Err(BackupFault::HeadContradicted { size: given.size.get(), found, expected })
+            Err(BackupFault::HeadContradicted {
+                transaction_count: given.size.get(),
+                hash_in_backup: found,
+                hash_in_head: expected,
+            })
         };
         let consistency = state.consistency_proof(given.size, backup_head.size);
         if let Err(StateFault::Pruned { earliest_batch }) = consistency {
-            return Err(BackupFault::HeadForgotten { head_size: given.size.get(), earliest_batch });
+            return Err(BackupFault::HeadForgotten { head_transaction_count: given.size.get(), earliest_batch });
         }
         let consistency = consistency.map_err(BackupFault::StateUnusable)?;
         if consistency.old_root != given.log_root {
@@ -395,7 +411,7 @@ pub(super) fn summarise_state(state: &LedgerState) -> BackupContents {
     let configuration = state.configuration();
     let governors = state.governed_settings().into_iter().flat_map(|settings| settings.governors.keys);
     BackupContents {
-        keys: configuration.nodes.values().copied().chain(governors).collect(),
+        node_and_governor_keys: configuration.nodes.values().copied().chain(governors).collect(),
         head: state.head(),
         unspent_output_count: state.unspent_count(),
         earliest_batch: state.earliest_batch(),

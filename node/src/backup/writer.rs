@@ -24,13 +24,13 @@ pub struct BackupWriter {
 /// The state of a backup download: the metadata from the stream's first message, and the progress so far.
 #[derive(Debug)]
 struct BackupTransfer {
-    cluster: String,
-    node: u64,
-    role: String,
+    cluster_name: String,
+    source_node_id: u64,
+    source_node_role: String,
     head: Head,
     snapshot_manifest: Manifest,
     /// The index of the current or next file in the manifest.
-    file_index: usize,
+    current_file_index: usize,
     partial_file: Option<PartialFile>,
     received_bytes: u64,
 }
@@ -40,7 +40,7 @@ struct PartialFile {
     file: File,
     path: PathBuf,
     hasher: Hasher,
-    length: u64,
+    written_bytes: u64,
 }
 
 /// The progress of a backup.
@@ -117,8 +117,10 @@ impl BackupWriter {
 
     /// Returns the sending node's id and role, and the backup's head. Returns `None` until the backup stream's first
     /// message arrives.
-    pub fn source(&self) -> Option<(u64, &str, &Head)> {
-        self.transfer.as_ref().map(|transfer| (transfer.node, transfer.role.as_str(), &transfer.head))
+    pub fn source_node_and_head(&self) -> Option<(u64, &str, &Head)> {
+        self.transfer
+            .as_ref()
+            .map(|transfer| (transfer.source_node_id, transfer.source_node_role.as_str(), &transfer.head))
     }
 
     fn progress(&self) -> DownloadProgress {
@@ -147,7 +149,7 @@ impl BackupWriter {
         let is_complete = self
             .transfer
             .as_ref()
-            .is_some_and(|transfer| transfer.file_index == transfer.snapshot_manifest.files().len());
+            .is_some_and(|transfer| transfer.current_file_index == transfer.snapshot_manifest.files().len());
         let transfer = match self.transfer {
             Some(transfer) if is_complete => transfer,
             Some(_) | None => {
@@ -162,7 +164,14 @@ impl BackupWriter {
             transfer.snapshot_manifest.total_bytes(),
             "a complete backup has every byte of its manifest"
         );
-        let BackupTransfer { cluster, node, role, head, snapshot_manifest: snapshot, .. } = transfer;
+        let BackupTransfer {
+            cluster_name: cluster,
+            source_node_id: node,
+            source_node_role: role,
+            head,
+            snapshot_manifest: snapshot,
+            ..
+        } = transfer;
         let manifest = BackupManifest::new(cluster, BackupOrigin { node, role, taken_at }, head, snapshot)?;
         sync(&self.directory.join(FILES_DIRECTORY))?;
         sync(&self.directory)?;
@@ -186,15 +195,15 @@ impl BackupTransfer {
         let manifest = BackupManifest::from_begin_message(begin, String::new())
             .map_err(|fault| invalid_part_problem(fault.to_string()))?;
         let (cluster, head, snapshot) =
-            (manifest.cluster().to_owned(), *manifest.head(), manifest.snapshot_manifest().clone());
+            (manifest.cluster_name().to_owned(), *manifest.head(), manifest.snapshot_manifest().clone());
         let BackupOrigin { node, role, .. } = manifest.origin().clone();
         Ok(Self {
-            cluster,
-            node,
-            role,
+            cluster_name: cluster,
+            source_node_id: node,
+            source_node_role: role,
             head,
             snapshot_manifest: snapshot,
-            file_index: 0,
+            current_file_index: 0,
             partial_file: None,
             received_bytes: 0,
         })
@@ -207,9 +216,11 @@ impl BackupTransfer {
         directory: &Path,
         piece: &wire::BackupPiece,
     ) -> Result<Result<(), Problem>, BackupFault> {
-        let offset = self.partial_file.as_ref().map_or(0, |partial| partial.length);
-        let entry = match self.snapshot_manifest.files().get(self.file_index) {
-            Some(entry) if usize::try_from(piece.file) == Ok(self.file_index) && piece.offset == offset => entry,
+        let offset = self.partial_file.as_ref().map_or(0, |partial| partial.written_bytes);
+        let entry = match self.snapshot_manifest.files().get(self.current_file_index) {
+            Some(entry) if usize::try_from(piece.file) == Ok(self.current_file_index) && piece.offset == offset => {
+                entry
+            }
             Some(_) | None => return Ok(Err(invalid_part_problem(OUT_OF_ORDER_MESSAGE))),
         };
         let chunk_bytes = u64::try_from(piece.bytes.len()).expect("a piece is shorter than 2^64 bytes");
@@ -223,7 +234,7 @@ impl BackupTransfer {
         };
         partial.file.write_all(&piece.bytes).map_err(io_fault("writing a file", &partial.path))?;
         partial.hasher.update(&piece.bytes);
-        partial.length = length;
+        partial.written_bytes = length;
         self.received_bytes = self.received_bytes.saturating_add(chunk_bytes);
         if length < entry.length() {
             self.partial_file = Some(partial);
@@ -235,7 +246,7 @@ impl BackupTransfer {
             return Ok(Err(invalid_part_problem(reason)));
         }
         partial.file.sync_all().map_err(io_fault("syncing to disk", &partial.path))?;
-        self.file_index += 1;
+        self.current_file_index += 1;
         Ok(Ok(()))
     }
 }
@@ -243,6 +254,6 @@ impl BackupTransfer {
 impl PartialFile {
     fn create(path: PathBuf) -> Result<Self, BackupFault> {
         let file = fs::File::create_new(&path).map_err(io_fault("creating a file", &path))?;
-        Ok(Self { file, path, hasher: Hasher::new(), length: 0 })
+        Ok(Self { file, path, hasher: Hasher::new(), written_bytes: 0 })
     }
 }

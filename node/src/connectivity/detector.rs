@@ -17,7 +17,7 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// counted instead of elapsed time, so that a pause of this process does not trigger a report.
 const SUSTAINED_FAULT_SAMPLES_MIN: u32 = 8;
 /// The longest expected delay between this node and a peer detecting the same fault.
-const DETECTION_SKEW: Duration = Duration::from_secs(3);
+const PEER_DETECTION_LAG_MAX: Duration = Duration::from_secs(3);
 /// How long this node trusts a peer's `can_settle` report. The period is long enough to tolerate one lost probe.
 pub(super) const PEER_REPORT_LIFETIME: Duration = Duration::from_millis(2_500);
 const _: () = assert!(
@@ -33,7 +33,7 @@ pub(super) struct ConnectivitySample {
     /// Whether a leader heartbeat has arrived within [`PEER_REPORT_LIFETIME`]. Heartbeats are used because a leader
     /// running an older release sends no connectivity probes.
     pub(super) is_leader_running: bool,
-    pub(super) certificate_supply: CertificateAvailability,
+    pub(super) certificate_availability: CertificateAvailability,
 }
 
 /// How a connectivity fault affects this node's ability to serve clients.
@@ -42,9 +42,9 @@ pub(crate) enum FaultImpact {
     /// This node still settles transactions, because peers relay its calls or validate its bundles.
     BypassedViaPeers,
     /// This node cannot settle transactions, and its peers may have the same fault.
-    PossiblyShared,
+    PossiblyClusterWide,
     /// This node cannot settle transactions, but at least one peer is unaffected.
-    Local,
+    LocalToNode,
 }
 
 /// A sustained loss of connectivity to the leader or to the validators.
@@ -57,8 +57,8 @@ pub(crate) struct ConnectivityFault {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ConnectivityFaults {
-    pub(crate) leader: Option<ConnectivityFault>,
-    pub(crate) certificates: Option<ConnectivityFault>,
+    pub(crate) leader_connection: Option<ConnectivityFault>,
+    pub(crate) certificate_availability: Option<ConnectivityFault>,
 }
 
 /// A run of consecutive samples that meet a condition, stored as the time of the first sample and the number of later
@@ -67,7 +67,7 @@ pub(crate) struct ConnectivityFaults {
 struct SampleStreak(Option<(Instant, u32)>);
 
 impl SampleStreak {
-    fn record(&mut self, is_condition_met: bool, now: Instant) {
+    fn record_sample(&mut self, is_condition_met: bool, now: Instant) {
         self.0 =
             is_condition_met.then(|| self.0.map_or((now, 0), |(since, samples)| (since, samples.saturating_add(1))));
     }
@@ -89,13 +89,15 @@ pub(super) struct FaultDetector {
 }
 
 impl FaultDetector {
-    pub(super) fn record(&mut self, sample: Option<ConnectivitySample>, now: Instant) {
+    pub(super) fn record_sample(&mut self, sample: Option<ConnectivitySample>, now: Instant) {
         let route = sample.as_ref().and_then(|sample| sample.leader.as_ref()).map(|(_, route)| route);
-        self.leader_link_down_streak.record(route.is_some_and(|route| *route != Route::Direct), now);
-        self.leader_unreachable_streak.record(matches!(route, Some(Route::Broken { .. })), now);
-        let supply = sample.as_ref().map_or(CertificateAvailability::Sufficient, |sample| sample.certificate_supply);
-        self.validators_missing_streak.record(supply != CertificateAvailability::Sufficient, now);
-        self.certificates_missing_streak.record(matches!(supply, CertificateAvailability::Insufficient { .. }), now);
+        self.leader_link_down_streak.record_sample(route.is_some_and(|route| *route != Route::Direct), now);
+        self.leader_unreachable_streak.record_sample(matches!(route, Some(Route::Broken { .. })), now);
+        let supply =
+            sample.as_ref().map_or(CertificateAvailability::Sufficient, |sample| sample.certificate_availability);
+        self.validators_missing_streak.record_sample(supply != CertificateAvailability::Sufficient, now);
+        self.certificates_missing_streak
+            .record_sample(matches!(supply, CertificateAvailability::Insufficient { .. }), now);
         self.latest_sample = sample;
     }
 
@@ -111,7 +113,10 @@ impl FaultDetector {
     }
 
     pub(super) fn faults(&self, now: Instant) -> ConnectivityFaults {
-        ConnectivityFaults { leader: self.leader_fault(now), certificates: self.certificate_fault(now) }
+        ConnectivityFaults {
+            leader_connection: self.leader_fault(now),
+            certificate_availability: self.certificate_fault(now),
+        }
     }
 
     fn leader_fault(&self, now: Instant) -> Option<ConnectivityFault> {
@@ -128,7 +133,7 @@ impl FaultDetector {
             Route::Broken { cause } => {
                 let unreachable_since = self.leader_unreachable_streak.sustained_since()?;
                 let impact = if sample.is_leader_running {
-                    FaultImpact::Local
+                    FaultImpact::LocalToNode
                 } else {
                     self.classify_impact(unreachable_since, now)
                 };
@@ -144,7 +149,7 @@ impl FaultDetector {
 
     fn certificate_fault(&self, now: Instant) -> Option<ConnectivityFault> {
         self.validators_missing_streak.sustained_since()?;
-        let (impact, cause) = match self.latest_sample.as_ref()?.certificate_supply {
+        let (impact, cause) = match self.latest_sample.as_ref()?.certificate_availability {
             CertificateAvailability::Sufficient => return None,
             CertificateAvailability::NeedsStandbys => (
                 FaultImpact::BypassedViaPeers,
@@ -167,9 +172,10 @@ impl FaultDetector {
 
     /// Classifies a fault that has prevented settlement on this node since `since`.
     fn classify_impact(&self, since: Instant, now: Instant) -> FaultImpact {
-        let is_local =
-            self.healthy_peer_seen_at.is_some_and(|at| at >= since + DETECTION_SKEW && now < at + PEER_REPORT_LIFETIME);
-        if is_local { FaultImpact::Local } else { FaultImpact::PossiblyShared }
+        let is_local = self
+            .healthy_peer_seen_at
+            .is_some_and(|at| at >= since + PEER_DETECTION_LAG_MAX && now < at + PEER_REPORT_LIFETIME);
+        if is_local { FaultImpact::LocalToNode } else { FaultImpact::PossiblyClusterWide }
     }
 }
 
@@ -183,7 +189,7 @@ mod tests {
         CertificateAvailability::Insufficient { available_count: 1, required_count: 2 };
 
     fn sample(route: Route, supply: CertificateAvailability) -> ConnectivitySample {
-        ConnectivitySample { leader: Some((1, route)), is_leader_running: false, certificate_supply: supply }
+        ConnectivitySample { leader: Some((1, route)), is_leader_running: false, certificate_availability: supply }
     }
 
     /// Feeds `sample` to a fault detector 16 times, with a healthy peer during the first `peer_samples` steps. Returns
@@ -196,12 +202,13 @@ mod tests {
             if number < peer_samples {
                 detector.record_healthy_peer(now);
             }
-            detector.record(Some(sample.clone()), now);
-            let ConnectivityFaults { leader, certificates } = detector.faults(now);
+            detector.record_sample(Some(sample.clone()), now);
+            let ConnectivityFaults { leader_connection: leader, certificate_availability: certificates } =
+                detector.faults(now);
             leader.or(certificates).map_or('.', |fault| match fault.impact {
                 FaultImpact::BypassedViaPeers => 'B',
-                FaultImpact::PossiblyShared => 'S',
-                FaultImpact::Local => 'L',
+                FaultImpact::PossiblyClusterWide => 'S',
+                FaultImpact::LocalToNode => 'L',
             })
         };
         (0..16).map(step).collect()

@@ -32,9 +32,9 @@ struct PeerLink {
     /// The time at which a call that this peer relayed last failed.
     relay_failed_at: Option<Instant>,
     /// When a write for this peer was last lost on the direct link.
-    write_lost_at: Option<Instant>,
+    direct_write_lost_at: Option<Instant>,
     /// When this peer last responded to a probe, or was first probed.
-    responded_at: Instant,
+    last_probe_response_at: Instant,
 }
 
 impl PeerLink {
@@ -58,9 +58,13 @@ impl PeerLinks {
         let relay_failed_at = previous.and_then(|link| link.relay_failed_at);
         // Clear the record of a lost write once a probe has failed, because probes will then also detect when the link
         // recovers.
-        let write_lost_at = previous.filter(|link| link.reachable_members.is_ok()).and_then(|link| link.write_lost_at);
-        let responded_at =
-            if reachable_members.is_ok() { Instant::now() } else { previous.map_or(sent_at, |link| link.responded_at) };
+        let write_lost_at =
+            previous.filter(|link| link.reachable_members.is_ok()).and_then(|link| link.direct_write_lost_at);
+        let responded_at = if reachable_members.is_ok() {
+            Instant::now()
+        } else {
+            previous.map_or(sent_at, |link| link.last_probe_response_at)
+        };
         self.0.insert(
             node,
             PeerLink {
@@ -68,8 +72,8 @@ impl PeerLinks {
                 round_trip: sent_at.elapsed(),
                 reachable_members,
                 relay_failed_at,
-                write_lost_at,
-                responded_at,
+                direct_write_lost_at: write_lost_at,
+                last_probe_response_at: responded_at,
             },
         );
         true
@@ -87,13 +91,13 @@ impl PeerLinks {
     /// detect every link fault.
     pub(super) fn record_lost_write(&mut self, to: NodeId) {
         if let Some(link) = self.0.get_mut(&to) {
-            link.write_lost_at = Some(Instant::now());
+            link.direct_write_lost_at = Some(Instant::now());
         }
     }
 
     /// The time since a member last responded to a probe.
     pub(super) fn time_since_response(&self, node: NodeId) -> Duration {
-        self.0.get(&node).map_or(Duration::ZERO, |link| link.responded_at.elapsed())
+        self.0.get(&node).map_or(Duration::ZERO, |link| link.last_probe_response_at.elapsed())
     }
 
     pub(super) fn retain_members(&mut self, members: &Members) {
@@ -144,7 +148,7 @@ impl PeerLinks {
         let write_lost_at = self
             .0
             .get(&destination)?
-            .write_lost_at
+            .direct_write_lost_at
             .filter(|at| at.elapsed() < RELAY_FALLBACK_DURATION && !is_injected(InjectedBug::NoRelayToLeader))?;
         let relays =
             self.0.iter().filter(|(_, link)| link.can_reach(destination) && link.relay_failed_at < Some(write_lost_at));

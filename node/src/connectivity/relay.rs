@@ -30,7 +30,7 @@ const RELAY_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) struct RelayRequest {
     destination: NodeId,
-    method: u8,
+    rpc_method_code: u8,
     timeout_ms: u64,
     body: Vec<u8>,
 }
@@ -42,7 +42,7 @@ type RelayResponse = Result<Vec<u8>, String>;
 impl RelayRequest {
     /// Runs on the relay, and forwards the call to its destination.
     pub(super) async fn deliver(self, peers: &Peers) -> RelayResponse {
-        let Self { destination: to, method, timeout_ms, body } = self;
+        let Self { destination: to, rpc_method_code: method, timeout_ms, body } = self;
         let relayable_method = Method::from_number(method).filter(|method| RELAYED_METHODS.contains(method));
         let method = relayable_method.ok_or_else(|| format!("method {method} cannot be relayed"))?;
         let address = peers.address_of(to).filter(|_| to != peers.id());
@@ -117,7 +117,8 @@ impl Transport for Connectivity {
             self.0.peers.call_node(node, address, method, body, timeout).inspect_err(record).boxed()
         } else {
             let timeout_ms = saturating::millis(timeout);
-            let request = RelayRequest { destination: node, method: method.number(), timeout_ms, body: body.into() };
+            let request =
+                RelayRequest { destination: node, rpc_method_code: method.number(), timeout_ms, body: body.into() };
             self.clone().call_via_relay(hop, request, timeout).boxed()
         };
         async move {

@@ -21,7 +21,7 @@ use seams::traces::{Span, SpanKind};
 use state::{AppliedEntry, EntryResult, LedgerState};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
-use validator::{PolicyWork, PoolCapacity};
+use validator::{PolicyValidationCost, PoolCapacity};
 
 use super::linger::{BUNDLE_WAIT_MAX, BUNDLE_WAIT_MIN, NEXT_SUBMISSION_WAIT};
 use super::window::InFlightWindow;
@@ -36,14 +36,14 @@ const BUNDLE_SPLITS_MAX: usize = 4;
 /// The size (about two dozen transactions) at which a bundle stops waiting for more submissions, because its fixed cost
 /// is already amortised. Waiting longer would put all clients in one bundle, so validation could not overlap with
 /// sequencing.
-const LINGER_BYTES_MAX: usize = 16 * 1024;
+const LINGERING_BUNDLE_BYTES_MAX: usize = 16 * 1024;
 
 /// Groups the submissions from one gateway queue into bundles. Submissions accumulate while the maximum number of
 /// bundles is in flight.
 ///
 /// A small bundle is also held until the previous bundle completes, and then briefly so that more submissions can join
 /// it. A client that is alone on the node is never delayed.
-pub(super) async fn run(
+pub(super) async fn bundle_submissions(
     gateway: Gateway,
     mut arrivals: mpsc::UnboundedReceiver<PendingSubmission>,
     in_flight: Arc<InFlightBundles>,
@@ -76,7 +76,7 @@ pub(super) async fn run(
         let (wait_min, linger_bytes_max) = if window.pacing_interval.is_some() {
             (NEXT_SUBMISSION_WAIT, usize::MAX)
         } else {
-            (BUNDLE_WAIT_MIN, LINGER_BYTES_MAX)
+            (BUNDLE_WAIT_MIN, LINGERING_BUNDLE_BYTES_MAX)
         };
         let close_time = latest_close_time.min(linger_until.max(Instant::now() + wait_min));
         let mut open = OpenBundle::new(first_submission, transactions_max, linger_bytes_max);
@@ -170,7 +170,7 @@ impl Drop for InFlightPermit {
 /// A bundle that is being filled.
 struct OpenBundle {
     builder: BundleBuilder,
-    policy_work: PolicyWork,
+    policy_validation_cost: PolicyValidationCost,
     transactions_max: usize,
     linger_bytes_max: usize,
     submissions: Vec<PendingSubmission>,
@@ -180,7 +180,7 @@ impl OpenBundle {
     fn new(first: PendingSubmission, transactions_max: usize, linger_bytes_max: usize) -> Self {
         let mut open = Self {
             builder: BundleBuilder::new(),
-            policy_work: PolicyWork::NONE,
+            policy_validation_cost: PolicyValidationCost::NONE,
             transactions_max,
             linger_bytes_max,
             submissions: Vec::new(),
@@ -215,14 +215,16 @@ impl OpenBundle {
     }
 
     fn push(&mut self, pending: PendingSubmission) {
-        self.builder.push(pending.stamp, &pending.transactions);
-        self.policy_work = self.policy_work + pending.policy_work;
+        self.builder.push(pending.arrival_stamp, &pending.transactions);
+        self.policy_validation_cost = self.policy_validation_cost + pending.policy_validation_cost;
         self.submissions.push(pending);
     }
 
     fn fits(&self, pending: &PendingSubmission, gateway: &Gateway) -> bool {
         let options = &gateway.0.options;
-        self.builder.bytes_len() + pending.total_bytes() + (self.policy_work + pending.policy_work).bytes()
+        self.builder.bytes_len()
+            + pending.total_bytes()
+            + (self.policy_validation_cost + pending.policy_validation_cost).equivalent_transaction_bytes()
             <= options.bundle_bytes_max
             && self.builder.transactions() + pending.transactions.len() <= self.transactions_max
             && self.builder.fits(&pending.transactions, gateway.0.dependencies.state.limits())
@@ -231,7 +233,7 @@ impl OpenBundle {
 
 /// Processes one bundle and responds to its submissions. Releases the permit when the bundle is applied or abandoned.
 async fn process_bundle(gateway: Gateway, open: OpenBundle, permit: InFlightPermit) {
-    let queueing_metric = &gateway.0.dependencies.metrics.stages.queueing;
+    let queueing_metric = &gateway.0.dependencies.metrics.stage_durations.queueing;
     open.submissions.iter().for_each(|pending| queueing_metric.record(pending.admitted_at.elapsed()));
     let span = traced::start_bundle_span(&open.submissions);
     let mut decisions = BundleDecisions::new(open.submissions);
@@ -239,16 +241,16 @@ async fn process_bundle(gateway: Gateway, open: OpenBundle, permit: InFlightPerm
     // If the validators do not support signing policies, remove the submissions that use them and retry the rest.
     while let Err(refusal) = sequence_bundle(&gateway, builder, &mut decisions, &span).await {
         let (unsupported, others) =
-            decisions.submissions.into_iter().partition(|pending| pending.policy_work.uses_policies());
+            decisions.submissions.into_iter().partition(|pending| pending.policy_validation_cost.uses_policies());
         let mut unsupported = BundleDecisions::new(unsupported);
         // The outcome is unknown, because an earlier attempt may already be in the log.
-        unsupported.by_transaction.fill(Some(unknown_decision(&refusal.to_string())));
+        unsupported.transaction_decisions.fill(Some(unknown_decision(&refusal.to_string())));
         unsupported.send_responses(&gateway);
         (decisions, builder) = (BundleDecisions::new(others), BundleBuilder::new());
-        decisions.submissions.iter().for_each(|pending| builder.push(pending.stamp, &pending.transactions));
+        decisions.submissions.iter().for_each(|pending| builder.push(pending.arrival_stamp, &pending.transactions));
     }
     drop(permit);
-    if let Some((batch, _)) = decisions.applied_batch {
+    if let Some((batch, _)) = decisions.applied_batch_and_time {
         traced::trace_attestation(&gateway, &span, batch);
     }
     decisions.send_responses(&gateway);
@@ -266,12 +268,17 @@ async fn sequence_bundle(
 ) -> Result<(), AdmissionRefusal> {
     let dependencies = &gateway.0.dependencies;
     let Some(deadline) = decisions.submissions.iter().map(|pending| pending.deadline).max() else { return Ok(()) };
-    let policy_work: PolicyWork = decisions.submissions.iter().map(|pending| pending.policy_work).sum();
+    let policy_work: PolicyValidationCost =
+        decisions.submissions.iter().map(|pending| pending.policy_validation_cost).sum();
     let bytes = &Bytes::from(builder.finish());
     let layout = BundleLayout::read(bytes, dependencies.state.limits())
         .inspect_err(|fault| tracing::error!(%fault, "a bundle that this gateway created cannot be decoded"));
     let Ok(layout) = layout.map(Arc::new) else { return Ok(()) };
-    assert_eq!(layout.members().len(), decisions.by_transaction.len(), "a bundle holds exactly its submissions");
+    assert_eq!(
+        layout.members().len(),
+        decisions.transaction_decisions.len(),
+        "a bundle holds exactly its submissions"
+    );
     span.set("seriatim.bundle", || layout.digest().to_string());
     let (_registration, mut applied) = gateway.0.bundle_waiters.register(layout.digest());
     let mut certification_activity = None;
@@ -296,7 +303,7 @@ async fn sequence_bundle(
                 if policy_work.uses_policies() && gateway.has_outdated_validators() {
                     return Err(AdmissionRefusal::OutdatedValidators);
                 }
-                sleep(gateway.0.options.retry_delay).await;
+                sleep(gateway.0.options.bundle_retry_delay).await;
                 continue;
             }
             Err(_) => {
@@ -306,7 +313,7 @@ async fn sequence_bundle(
         };
         drop((validation, certification_activity.take()));
         let certified_at = Instant::now();
-        dependencies.metrics.stages.validation.record(certified_at - began);
+        dependencies.metrics.stage_durations.validation.record(certified_at - began);
         Stage::Validation.add_wait(certified_at - began);
         decisions.reject(certified.rejections);
         if decisions.all_decided() {
@@ -323,20 +330,20 @@ async fn sequence_bundle(
         };
         if let Some(applied_result) = &applied_result {
             let latency = applied_result.started_at.saturating_duration_since(certified_at);
-            dependencies.metrics.stages.ordering.record(latency);
+            dependencies.metrics.stage_durations.ordering.record(latency);
             Stage::Replication.add_wait(latency);
-            gateway.0.linger_estimator.record(latency);
+            gateway.0.linger_estimator.record_latency(latency);
             ordering.end_at(applied_result.started_at);
             span.past("apply", applied_result.started_at, applied_result.finished_at);
         }
         match applied_result.as_deref().map(|applied_result| &applied_result.entry) {
             Some(AppliedEntry {
-                result: EntryResult::BundleApplied { results, batch, policy_refusals: refusals },
+                result: EntryResult::BundleApplied { transaction_results: results, batch, policy_refusals: refusals },
                 ..
             }) => {
                 assert_eq!(results.len(), layout.members().len(), "every member of an applied bundle has a result");
                 let batch = batch.as_ref().map(|batch| (batch.head.batch, batch.records.as_slice()));
-                decisions.applied_batch = batch.map(|(number, _)| (number, Instant::now()));
+                decisions.applied_batch_and_time = batch.map(|(number, _)| (number, Instant::now()));
                 for (member, result) in results.iter().enumerate().filter(|(member, _)| !refusals.contains_key(member))
                 {
                     let bytes = layout.members().get(member).and_then(|range| bytes.get(range.clone()));
@@ -347,7 +354,7 @@ async fn sequence_bundle(
                 }
                 for submission in layout.submissions() {
                     propagate_validity_rejection(
-                        decisions.by_transaction.get_mut(submission.members.clone()).unwrap_or_default(),
+                        decisions.transaction_decisions.get_mut(submission.members.clone()).unwrap_or_default(),
                     );
                 }
                 for (member, decision) in unauthorised_decisions(gateway, bytes, &layout, results, refusals).await {
@@ -357,7 +364,7 @@ async fn sequence_bundle(
             }
             Some(AppliedEntry { result: EntryResult::BundleNotAdmitted(fault), .. }) => {
                 tracing::debug!(%fault, "the certificates of a bundle are outdated: certifying it again");
-                gateway.0.counters.recertified_count.fetch_add(1, Ordering::Relaxed);
+                gateway.0.counters.recertified_bundle_count.fetch_add(1, Ordering::Relaxed);
             }
             Some(_) | None => {}
         }
@@ -389,14 +396,14 @@ async fn unauthorised_decisions(
 
 /// The longest time, in milliseconds, that another submission of the same transaction may take to reach the log through
 /// any gateway.
-const DUPLICATE_ARRIVAL_MS_MAX: u64 = 60_000;
+const DUPLICATE_SUBMISSION_DELAY_MS_MAX: u64 = 60_000;
 
 /// Returns the result for a transaction that was not sequenced because its `valid_until` exceeds the limit `latest`. If
 /// the excess is small, the outcome is reported as unknown instead of rejected. The limit advances with log time, so
 /// another submission of the transaction could still be sequenced.
 fn validity_too_long_decision(member: &[u8], latest: LogTime) -> Option<Decision> {
     let received = ReceivedTransaction::decode(member).ok()?;
-    let is_final = received.transaction().body.valid_until > latest.plus_millis(DUPLICATE_ARRIVAL_MS_MAX);
+    let is_final = received.transaction().body.valid_until > latest.plus_millis(DUPLICATE_SUBMISSION_DELAY_MS_MAX);
     Some(if is_final {
         Decision::Rejected(Rejection::ValidityTooLong { latest })
     } else {
@@ -455,15 +462,15 @@ fn applied_decision(
 /// The results to return to clients for each transaction in one bundle.
 struct BundleDecisions {
     submissions: Vec<PendingSubmission>,
-    by_transaction: Vec<Option<Decision>>,
+    transaction_decisions: Vec<Option<Decision>>,
     /// The batch number that the bundle received, and the time at which the gateway saw it applied.
-    applied_batch: Option<(u64, Instant)>,
+    applied_batch_and_time: Option<(u64, Instant)>,
 }
 
 impl BundleDecisions {
     fn new(submissions: Vec<PendingSubmission>) -> Self {
         let count = submissions.iter().map(|pending| pending.transactions.len()).sum();
-        Self { submissions, by_transaction: vec![None; count], applied_batch: None }
+        Self { submissions, transaction_decisions: vec![None; count], applied_batch_and_time: None }
     }
 
     fn reject(&mut self, rejections: Vec<(usize, Rejection)>) {
@@ -473,7 +480,7 @@ impl BundleDecisions {
     }
 
     fn set_decision(&mut self, member: usize, decision: Option<Decision>) {
-        if let Some(slot) = self.by_transaction.get_mut(member)
+        if let Some(slot) = self.transaction_decisions.get_mut(member)
             && decision.is_some()
         {
             *slot = decision;
@@ -481,13 +488,13 @@ impl BundleDecisions {
     }
 
     fn all_decided(&self) -> bool {
-        self.by_transaction.iter().all(Option::is_some)
+        self.transaction_decisions.iter().all(Option::is_some)
     }
 
     fn send_responses(self, gateway: &Gateway) {
         let counters = &gateway.0.counters;
         let metrics = &gateway.0.dependencies.metrics;
-        let mut decisions = self.by_transaction.into_iter();
+        let mut decisions = self.transaction_decisions.into_iter();
         for pending in self.submissions {
             gateway.release_queue_capacity(pending.transactions.len(), pending.total_bytes());
             let decisions: Vec<Decision> = decisions
@@ -504,11 +511,11 @@ impl BundleDecisions {
             for (decision, transaction) in decisions.iter().zip(&pending.transactions) {
                 let (counter, rejection) = match decision {
                     Decision::Sequenced { record, .. } => {
-                        (&counters.completed_count, rejection_reason(&record.outcome))
+                        (&counters.completed_transaction_count, rejection_reason(&record.outcome))
                     }
-                    Decision::Rejected(reason) => (&counters.rejected_count, Some(reason)),
+                    Decision::Rejected(reason) => (&counters.rejected_transaction_count, Some(reason)),
                     Decision::Unknown(problem) if problem.kind == ProblemKind::Forbidden => {
-                        (&counters.unauthorised_count, None)
+                        (&counters.unauthorised_transaction_count, None)
                     }
                     Decision::Unknown(_) => (&counters.unknown_outcome_count, None),
                 };
@@ -517,9 +524,9 @@ impl BundleDecisions {
                     metrics.record_rejection(rejection, transaction);
                 }
             }
-            metrics.stages.response.record(pending.admitted_at.elapsed());
+            metrics.stage_durations.response.record(pending.admitted_at.elapsed());
             pending.span.set("seriatim.outcome", || traced::outcome_label(&decisions));
-            if let Some((batch, applied_at)) = self.applied_batch {
+            if let Some((batch, applied_at)) = self.applied_batch_and_time {
                 pending.span.set("seriatim.batch", || saturating::to_i64(batch));
                 pending.span.past_until_now("response", applied_at);
             }

@@ -30,7 +30,7 @@ use crate::network::slowest_link_transfer_time;
 /// Version of the messages' encoding.
 const ENCODING_VERSION: u8 = 1;
 /// How long the leader waits for the result of a request other than a bundle.
-const RESULT_TIMEOUT: Duration = Duration::from_secs(10);
+const NON_BUNDLE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a membership change waits for earlier entries to be applied.
 const APPLY_BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -42,7 +42,7 @@ pub enum ForwardRequest {
     /// A change of the replicated configuration.
     Configure(ConfigurationChange),
     /// A prover's attestation.
-    Attest(Vec<u8>),
+    SubmitAttestation(Vec<u8>),
     /// A change to the restrictions on parties after a restore from a backup.
     UpdateRestoreHold(RestoreHoldUpdate),
     /// A confirmation of how much of the log the archive has stored.
@@ -64,14 +64,14 @@ pub enum ForwardResponse {
     Refused(String),
     /// The leader has appended the bundle at or before the given Raft log index, but has not applied it yet. A gateway
     /// running release 0.4.0 cannot decode this response, and retries.
-    Pending(u64),
+    PendingAtLogIndex(u64),
 }
 
 /// Approximate size of a request without its bundle, in bytes.
-const HEADER_BYTES: usize = 1024;
+const REQUEST_OVERHEAD_BYTES: usize = 1024;
 
 fn encode<T: BorshSerialize>(message: &T, content_bytes: usize) -> Bytes {
-    let mut bytes = Vec::with_capacity(content_bytes + HEADER_BYTES);
+    let mut bytes = Vec::with_capacity(content_bytes + REQUEST_OVERHEAD_BYTES);
     bytes.push(ENCODING_VERSION);
     append_canonical_bytes(&mut bytes, message);
     Bytes::from(bytes)
@@ -83,7 +83,7 @@ impl ForwardRequest {
         let content_bytes = match self {
             Self::Bundle(certified) => certified.bundle.len(),
             Self::Configure(_) | Self::UpdateRestoreHold(_) | Self::ConfirmArchive(_) => 0,
-            Self::Attest(attestation) => attestation.len(),
+            Self::SubmitAttestation(attestation) => attestation.len(),
         };
         encode(self, content_bytes)
     }
@@ -97,7 +97,7 @@ fn decode<T: BorshDeserialize>(bytes: &[u8]) -> io::Result<T> {
 }
 
 /// Handles a forwarded request on the leader: stamps it with log time and proposes it.
-pub(crate) async fn serve(gateway: &Gateway, body: &[u8]) -> Result<Bytes, CallError> {
+pub(crate) async fn serve_forwarded_request(gateway: &Gateway, body: &[u8]) -> Result<Bytes, CallError> {
     let dependencies = &gateway.0.dependencies;
     let request: ForwardRequest = decode(body).map_err(|fault| CallError::Refused {
         code: 400,
@@ -106,11 +106,14 @@ pub(crate) async fn serve(gateway: &Gateway, body: &[u8]) -> Result<Bytes, CallE
     })?;
     // Tell the sequencer that a follower is waiting for this commit. Skip this for attestations, which are frequent and
     // not latency-sensitive.
-    if !matches!(request, ForwardRequest::Attest(_)) {
+    if !matches!(request, ForwardRequest::SubmitAttestation(_)) {
         dependencies.sequencer.record_waiting_follower();
     }
-    let time_limit =
-        if matches!(request, ForwardRequest::Bundle(_)) { gateway.0.options.forward_timeout } else { RESULT_TIMEOUT };
+    let time_limit = if matches!(request, ForwardRequest::Bundle(_)) {
+        gateway.0.options.forward_timeout
+    } else {
+        NON_BUNDLE_REQUEST_TIMEOUT
+    };
     Ok(encode(&propose_unless_pending(dependencies, request, time_limit).await, 0))
 }
 
@@ -131,19 +134,19 @@ async fn propose_unless_pending(
     };
     let (statuses, deadline) = (sequencer.watch_status(), Instant::now() + time_limit / 2);
     let term = statuses.borrow().term;
-    if let Some(index) = deliveries.pending_log_index(bundle, &statuses.borrow()) {
-        return ForwardResponse::Pending(index);
+    if let Some(index) = deliveries.uncommitted_bundle_log_index(bundle, &statuses.borrow()) {
+        return ForwardResponse::PendingAtLogIndex(index);
     }
     let response = propose(dependencies, request, deadline).await;
     let status = statuses.borrow();
     if matches!(response, ForwardResponse::OutcomeUnknown(_)) && status.term == term && Instant::now() >= deadline {
-        return ForwardResponse::Pending(deliveries.record_pending(bundle, &status));
+        return ForwardResponse::PendingAtLogIndex(deliveries.record_uncommitted_bundle(bundle, &status));
     }
     response
 }
 
 async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, deadline: Instant) -> ForwardResponse {
-    let GatewayDependencies { sequencer, clocks, heads, settings_lock, .. } = dependencies;
+    let GatewayDependencies { sequencer, clocks, newest_head: heads, settings_lock, .. } = dependencies;
     let signed = if let ForwardRequest::Configure(change) = &request {
         DecodedChange::decode_with_newest_protocol(change).into_signed_change()
     } else {
@@ -179,7 +182,7 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     let entry = match request {
         ForwardRequest::Bundle(bundle) => encode_entry(LogPayload::Bundle(bundle)),
         ForwardRequest::Configure(change) => encode_entry(LogPayload::Configure(change)),
-        ForwardRequest::Attest(attestation) => encode_entry(LogPayload::Attest(attestation)),
+        ForwardRequest::SubmitAttestation(attestation) => encode_entry(LogPayload::Attest(attestation)),
         ForwardRequest::UpdateRestoreHold(update) => update.encode(),
         ForwardRequest::ConfirmArchive(confirmation) => confirmation.encode(),
     };
@@ -193,7 +196,7 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
         }
         Err(ProposeFault::Overloaded { retry_after }) => ForwardResponse::Overloaded(saturating::millis(retry_after)),
         Err(fault @ ProposeFault::TooLarge { .. }) => ForwardResponse::Refused(fault.to_string()),
-        Err(ProposeFault::Unknown(reason)) => ForwardResponse::OutcomeUnknown(reason),
+        Err(ProposeFault::OutcomeUnknown(reason)) => ForwardResponse::OutcomeUnknown(reason),
     }
 }
 
@@ -228,7 +231,7 @@ pub(crate) async fn lock_settings(
         Ok(barrier) => Ok((guard, barrier.id)),
         Err(ProposeFault::NotLeader { leader }) => Err(MemberFault::NotLeader { leader }),
         // Return a retryable error, because the no-op barrier entry changed nothing.
-        Err(ProposeFault::Overloaded { .. } | ProposeFault::TooLarge { .. } | ProposeFault::Unknown(_)) => {
+        Err(ProposeFault::Overloaded { .. } | ProposeFault::TooLarge { .. } | ProposeFault::OutcomeUnknown(_)) => {
             Err(MemberFault::NotLeader { leader: None })
         }
     }
@@ -273,7 +276,7 @@ pub(super) async fn deliver_until_applied(gateway: &Gateway, bundle: CertifiedBu
     let (bytes, request, mut delivery) = (bundle.bundle.len(), ForwardRequest::Bundle(bundle), None);
     let forwarding = async {
         loop {
-            delivery.get_or_insert_with(|| dependencies.delivery_tracker.begin(bytes));
+            delivery.get_or_insert_with(|| dependencies.delivery_tracker.begin_delivery(bytes));
             let round = async {
                 let response = try_deliver(dependencies, &request, options.forward_timeout).await;
                 if !matches!(response, Some(ForwardResponse::NotLeader(_) | ForwardResponse::OutcomeUnknown(_)) | None)
@@ -288,13 +291,13 @@ pub(super) async fn deliver_until_applied(gateway: &Gateway, bundle: CertifiedBu
                 () = round => {}
                 // Pause briefly after a leader change, because a new leader accepts writes only after its first
                 // heartbeats.
-                () = wait_for_leader_change(&dependencies.sequencer) => sleep(options.retry_delay / 4).await,
+                () = wait_for_leader_change(&dependencies.sequencer) => sleep(options.bundle_retry_delay / 4).await,
             }
             counters.forward_retry_count.fetch_add(1, Ordering::Relaxed);
         }
     };
     let _elapsed = timeout_at(deadline, forwarding).await;
-    delivery.into_iter().for_each(DeliveryGuard::expire);
+    delivery.into_iter().for_each(DeliveryGuard::mark_timed_out);
 }
 
 /// Waits before a bundle is resent to the same leader. The delay depends on the leader's last response.
@@ -303,11 +306,11 @@ async fn wait_before_retry(gateway: &Gateway, response: Option<ForwardResponse>)
     // Retry once this replica has passed the bundle's log index. If it skipped the entry by installing a snapshot,
     // resending the bundle is the only way to get the result.
     let wait_past_index = async |index: Option<u64>| {
-        drop(sequencer.watch_applied().wait_for(|applied| *applied >= index).await);
+        drop(sequencer.watch_applied_index().wait_for(|applied| *applied >= index).await);
         sleep(options.forward_timeout).await;
     };
     match response {
-        Some(ForwardResponse::Pending(index)) => wait_past_index(Some(index)).await,
+        Some(ForwardResponse::PendingAtLogIndex(index)) => wait_past_index(Some(index)).await,
         Some(ForwardResponse::Committed(_)) => {
             // Wait long enough for a heartbeat to report the commit.
             sleep(options.forward_timeout / 2).await;
@@ -320,7 +323,7 @@ async fn wait_before_retry(gateway: &Gateway, response: Option<ForwardResponse>)
             sleep(options.forward_timeout).await;
         }
         Some(ForwardResponse::NotLeader(_) | ForwardResponse::OutcomeUnknown(_)) | None => {
-            sleep(options.retry_delay).await
+            sleep(options.bundle_retry_delay).await
         }
     }
 }
@@ -367,7 +370,7 @@ pub(crate) async fn commit_attestation(
     attestation: Vec<u8>,
     deadline: Instant,
 ) -> Result<(), ConfigureFault> {
-    commit_with_retries(dependencies, ForwardRequest::Attest(attestation), deadline).await
+    commit_with_retries(dependencies, ForwardRequest::SubmitAttestation(attestation), deadline).await
 }
 
 /// Commits a log entry that does not produce a batch.

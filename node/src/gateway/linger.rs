@@ -22,8 +22,8 @@ const _: () = assert!(
 /// The smoothing factor of the moving average of latency. Each new sample has a weight of one eighth.
 const MOVING_AVERAGE_DIVISOR: u64 = 8;
 /// Controls how fast the recorded minimum latency drifts upwards, so that it adapts to a slower network or disk. Each
-/// bundle raises the minimum by `1 / MINIMUM_DECAY_DIVISOR` of its value.
-const MINIMUM_DECAY_DIVISOR: u64 = 16_384;
+/// bundle raises the minimum by `1 / MINIMUM_LATENCY_DRIFT_DIVISOR` of its value.
+const MINIMUM_LATENCY_DRIFT_DIVISOR: u64 = 16_384;
 
 /// Estimates how long a small bundle should wait for more submissions. It infers load from the ratio of average to
 /// minimum commit latency, because a slow disk or network raises both values.
@@ -35,12 +35,12 @@ pub(super) struct LingerEstimator {
 
 impl LingerEstimator {
     /// Records the time from a bundle's certification until this node began to apply it.
-    pub(super) fn record(&self, latency: Duration) {
+    pub(super) fn record_latency(&self, latency: Duration) {
         let latency = saturating::micros(latency).max(1);
         // Concurrent updates may lose a sample, which is harmless.
         let minimum = match self.minimum_latency_micros.load(Ordering::Relaxed) {
             0 => latency,
-            before => latency.min(before.saturating_add(before.div_ceil(MINIMUM_DECAY_DIVISOR))),
+            before => latency.min(before.saturating_add(before.div_ceil(MINIMUM_LATENCY_DRIFT_DIVISOR))),
         };
         let average = match self.average_latency_micros.load(Ordering::Relaxed) {
             0 => latency,
@@ -75,7 +75,7 @@ mod tests {
 
     fn linger_time_after(latencies: impl IntoIterator<Item = u64>) -> Duration {
         let linger = LingerEstimator::default();
-        latencies.into_iter().for_each(|millis| linger.record(Duration::from_millis(millis)));
+        latencies.into_iter().for_each(|millis| linger.record_latency(Duration::from_millis(millis)));
         linger.linger_time()
     }
 

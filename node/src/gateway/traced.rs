@@ -63,7 +63,7 @@ pub(super) fn trace_attestation(gateway: &Gateway, bundle: &Span, batch: u64) {
 /// Returns true once the batch is attested, false if the node stops.
 async fn wait_until_attested(gateway: &Gateway, batch: u64) -> bool {
     let mut attestations = gateway.0.dependencies.attestation_count.clone();
-    while gateway.0.dependencies.state.proof_status().attested_batch < batch {
+    while gateway.0.dependencies.state.proof_status().attested_through_batch < batch {
         if attestations.changed().await.is_err() {
             return false;
         }

@@ -81,7 +81,9 @@ fn is_refusal_final(state: &LedgerState, members: &[RefusedTransaction<'_>]) -> 
 
 impl RefusedTransaction<'_> {
     fn signer_with_retired_keys(&self) -> Option<Party> {
-        let PolicyRefusal::Signer { party, fault: AuthorizationFault::RetiredKeys } = self.refusal else { return None };
+        let PolicyRefusal::UnauthorisedSigner { party, fault: AuthorizationFault::RetiredKeys } = self.refusal else {
+            return None;
+        };
         Some(*party)
     }
 

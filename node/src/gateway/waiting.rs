@@ -29,7 +29,7 @@ pub(super) struct AppliedBundle {
 /// share one result.
 #[derive(Debug, Default)]
 pub struct BundleWaiters {
-    bundles: Mutex<HashMap<BundleDigest, Vec<mpsc::Sender<Arc<AppliedBundle>>>>>,
+    senders_by_bundle: Mutex<HashMap<BundleDigest, Vec<mpsc::Sender<Arc<AppliedBundle>>>>>,
 }
 
 impl BundleWaiters {
@@ -40,7 +40,7 @@ impl BundleWaiters {
         bundle: BundleDigest,
     ) -> (BundleWaiterGuard, mpsc::Receiver<Arc<AppliedBundle>>) {
         let (sender, receiver) = mpsc::channel(RESULT_CHANNEL_CAPACITY);
-        self.bundles.lock().entry(bundle).or_default().push(sender.clone());
+        self.senders_by_bundle.lock().entry(bundle).or_default().push(sender.clone());
         (BundleWaiterGuard { waiters: Arc::clone(self), bundle, sender }, receiver)
     }
 }
@@ -55,7 +55,7 @@ pub(super) struct BundleWaiterGuard {
 
 impl Drop for BundleWaiterGuard {
     fn drop(&mut self) {
-        let mut bundles = self.waiters.bundles.lock();
+        let mut bundles = self.waiters.senders_by_bundle.lock();
         let senders = bundles.get_mut(&self.bundle).expect("a bundle is registered until its last guard is dropped");
         let previous_waiter_count = senders.len();
         senders.retain(|sender| !sender.same_channel(&self.sender));
@@ -69,7 +69,7 @@ impl Drop for BundleWaiterGuard {
 impl ApplyObserver for BundleWaiters {
     fn on_applied(&self, _index: u64, entry: &AppliedEntry, started_at: Instant) {
         let Some(bundle) = entry.bundle_digest else { return };
-        let bundles = self.bundles.lock();
+        let bundles = self.senders_by_bundle.lock();
         let Some(senders) = bundles.get(&bundle) else { return };
         let applied_bundle = Arc::new(AppliedBundle { entry: entry.clone(), started_at, finished_at: Instant::now() });
         for sender in senders {

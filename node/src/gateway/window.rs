@@ -17,7 +17,7 @@ use crate::round_trips::SAME_REGION_RTT_MAX;
 
 /// The number of bytes that admission control counts as one unit of work. Processing 4 KiB costs about as much as one
 /// transaction, which is also one unit.
-pub(crate) const ADMISSION_UNIT_BYTES: usize = 4 * 1_024;
+pub(crate) const BYTES_PER_ADMISSION_PERMIT: usize = 4 * 1_024;
 /// The base capacity of the gateway's main (bulk) queue, in units of one transaction or 4 KiB. With few validators,
 /// this allows two bundles in flight (each up to 256 transactions or 1 MiB) and one being filled. Quadrupling the
 /// capacity increased latency without raising throughput.
@@ -73,14 +73,14 @@ impl InFlightWindow {
     /// Returns the limit on in-flight bundles per submission queue, given the number of bundles that the validators can
     /// process concurrently.
     pub(super) fn bundle_limit(&self, options: &GatewayOptions, validator_concurrency: usize) -> usize {
-        (options.bundles_in_flight_base.max(validator_concurrency + 1) + self.extra_bundle_count)
+        (options.bundles_in_flight_base_limit.max(validator_concurrency + 1) + self.extra_bundle_count)
             .min(options.bundles_in_flight_max)
     }
 }
 
 /// Returns how far the gateway's queue limit exceeds the base admission limits, in units of one transaction or 4 KiB.
 fn spare_queue_capacity(options: &GatewayOptions) -> usize {
-    let queue = options.queued_transactions_max.min(options.queued_bytes_max / ADMISSION_UNIT_BYTES);
+    let queue = options.queued_transactions_max.min(options.queued_bytes_max / BYTES_PER_ADMISSION_PERMIT);
     queue.saturating_sub(saturating::to_usize(BULK_QUEUE_CAPACITY + LOW_LATENCY_QUEUE_CAPACITY))
 }
 

@@ -16,7 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use crate::api::admin::{CHANGE_TIMEOUT, MemberChange, MemberChangeResult};
+use crate::api::admin::{CLUSTER_CHANGE_TIMEOUT, MemberChange, MemberChangeResult};
 use crate::api::governance::Submitter;
 use crate::api::{Api, ENVELOPE_METADATA_KEY, MemberAdminClient};
 
@@ -24,7 +24,10 @@ use crate::api::{Api, ENVELOPE_METADATA_KEY, MemberAdminClient};
 const FORWARDED_METADATA_KEY: &str = "seriatim-forwarded";
 /// The timeout for a membership change that is forwarded to the leader.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(25);
-const _: () = assert!(FORWARD_TIMEOUT.as_millis() > CHANGE_TIMEOUT.as_millis(), "the leader's own timeout comes first");
+const _: () = assert!(
+    FORWARD_TIMEOUT.as_millis() > CLUSTER_CHANGE_TIMEOUT.as_millis(),
+    "the leader's own timeout comes first"
+);
 
 type AdminReply = Result<Response<wire::AdminResponse>, Status>;
 type ForwardedCall = BoxFuture<'static, AdminReply>;
@@ -53,7 +56,7 @@ impl AdminService {
         // performs the removal.
         let removes_this_node = matches!(change, MemberChange::Remove(node) if node == self.api.info().node);
         match self.api.change_members(&change).await? {
-            MemberChangeResult::Applied(message) => reply(message),
+            MemberChangeResult::Applied(message) => success_reply(message),
             MemberChangeResult::Redirect(leader) if is_forwarded && !removes_this_node => {
                 let message = format!("leadership has moved to node {}", leader.id);
                 Err(Problem::new(ProblemKind::NoLeader, message).into())
@@ -77,7 +80,7 @@ impl AdminService {
     }
 }
 
-fn reply(message: String) -> AdminReply {
+fn success_reply(message: String) -> AdminReply {
     Ok(Response::new(wire::AdminResponse { message }))
 }
 
@@ -113,7 +116,7 @@ impl Admin for AdminService {
 
     async fn report_backup(&self, request: Request<wire::BackupReport>) -> AdminReply {
         self.api.record_backup_report(request.into_inner())?;
-        reply("the report is recorded".to_owned())
+        success_reply("the report is recorded".to_owned())
     }
 
     async fn initialize(&self, request: Request<wire::InitializeRequest>) -> AdminReply {
@@ -122,7 +125,7 @@ impl Admin for AdminService {
         if listed.len() != members.len() {
             return Err(Problem::bad_request("members", "a node id is listed twice").into());
         }
-        reply(self.api.initialize(listed).await?)
+        success_reply(self.api.initialize(listed).await?)
     }
 
     async fn add_learner(&self, request: Request<wire::MemberRequest>) -> AdminReply {
@@ -158,7 +161,7 @@ impl Admin for AdminService {
     }
 
     async fn snapshot(&self, _request: Request<wire::GetStatusRequest>) -> AdminReply {
-        reply(self.api.trigger_snapshot().await?)
+        success_reply(self.api.trigger_snapshot().await?)
     }
 
     async fn scrub(&self, request: Request<wire::ScrubRequest>) -> Result<Response<wire::ScrubResponse>, Status> {
@@ -172,7 +175,7 @@ impl Admin for AdminService {
         let required = u16::try_from(request.required)
             .map_err(|_too_many| Problem::bad_request("required", "is larger than any validator set"))?;
         let required = Some(required).filter(|required| *required > 0);
-        reply(self.api.configure_validators(add, remove, required).await?)
+        success_reply(self.api.configure_validators(add, remove, required).await?)
     }
 
     async fn configure_provers(&self, request: Request<wire::ConfigureProversRequest>) -> AdminReply {
@@ -181,47 +184,47 @@ impl Admin for AdminService {
         let remove = convert::parties("remove", &request.remove).map_err(invalid_field_status)?;
         let required = u16::try_from(request.required)
             .map_err(|_too_many| Problem::bad_request("required", "is larger than any set of provers"))?;
-        reply(self.api.configure_provers(add, remove, Some(required).filter(|required| *required > 0)).await?)
+        success_reply(self.api.configure_provers(add, remove, Some(required).filter(|required| *required > 0)).await?)
     }
 
     async fn raise_protocol(&self, _request: Request<wire::RaiseProtocolRequest>) -> AdminReply {
-        reply(self.api.raise_protocol().await?)
+        success_reply(self.api.upgrade_protocol_after_formation().await?)
     }
 
     async fn appoint_governors(&self, request: Request<wire::SubmitChangeRequest>) -> AdminReply {
         let signed = convert::decode_canonical("change", &request.get_ref().change).map_err(invalid_field_status)?;
-        reply(self.api.submit_signed_change(&signed, Submitter::Operator).await?)
+        success_reply(self.api.submit_signed_change(&signed, Submitter::Operator).await?)
     }
 
     async fn keep_history(&self, request: Request<wire::KeepHistoryRequest>) -> AdminReply {
-        reply(self.api.set_history_retention(request.get_ref().keep_ms.map(Duration::from_millis)).await?)
+        success_reply(self.api.set_history_retention(request.get_ref().keep_ms.map(Duration::from_millis)).await?)
     }
 
     async fn keep_references(&self, request: Request<wire::KeepReferencesRequest>) -> AdminReply {
         let wire::KeepReferencesRequest { keep_ms, allow_repeats } = request.into_inner();
-        reply(self.api.set_reference_retention(keep_ms, allow_repeats).await?)
+        success_reply(self.api.set_reference_retention(keep_ms, allow_repeats).await?)
     }
 
     async fn prune_unattested(&self, request: Request<wire::PruneUnattestedRequest>) -> AdminReply {
-        reply(self.api.set_prune_unattested(request.get_ref().is_allowed).await?)
+        success_reply(self.api.set_prune_unattested(request.get_ref().is_allowed).await?)
     }
 
     async fn prune_unarchived(&self, request: Request<wire::PruneUnarchivedRequest>) -> AdminReply {
-        reply(self.api.set_prune_unarchived(request.get_ref().is_allowed).await?)
+        success_reply(self.api.set_prune_unarchived(request.get_ref().is_allowed).await?)
     }
 
     async fn acknowledge_gap(&self, request: Request<wire::BatchRange>) -> AdminReply {
         let wire::BatchRange { first, last } = request.into_inner();
-        reply(self.api.acknowledge_gap(first, last).await?)
+        success_reply(self.api.acknowledge_gap(first, last).await?)
     }
 
     async fn confirm_archive(&self, request: Request<wire::ConfirmArchiveRequest>) -> AdminReply {
         self.api.confirm_archive(request.get_ref()).await?;
-        reply(String::new())
+        success_reply(String::new())
     }
 
     async fn make_private(&self, request: Request<wire::MakePrivateRequest>) -> AdminReply {
-        reply(self.api.make_private(request.get_ref().is_confirmed).await?)
+        success_reply(self.api.make_private(request.get_ref().is_confirmed).await?)
     }
 
     async fn reapply(&self, request: Request<wire::ReapplyRequest>) -> Result<Response<wire::ReapplyResponse>, Status> {
@@ -232,7 +235,7 @@ impl Admin for AdminService {
 
     async fn resume(&self, request: Request<wire::ResumeRequest>) -> AdminReply {
         let unblock = convert::parties("unblock", &request.get_ref().unblock).map_err(invalid_field_status)?;
-        reply(self.api.resume_after_restore(unblock).await?)
+        success_reply(self.api.resume_after_restore(unblock).await?)
     }
 
     async fn backup(&self, request: Request<wire::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::governance::Submitter;
 use crate::api::updates::{FilteredUpdate, UpdateContent, UpdateFilter};
-use crate::api::{Api, RateLimitKey, Reader};
+use crate::api::{Api, RateLimitKey, ReaderIdentity};
 
 /// The maximum number of response messages buffered per stream before backpressure applies.
 const BUFFERED_MESSAGES_MAX: usize = 8;
@@ -43,9 +43,9 @@ impl LedgerService {
             from_batch,
             parties,
             content,
-            with_unattributed_refunds: with_unattributed,
-            with_records: false,
-            with_progress: true,
+            includes_unattributed_refunds: with_unattributed,
+            includes_outcome_records: false,
+            includes_progress_reports: true,
         };
         let updates = ReceiverStream::new(self.api.watch_updates(&reader, watch).await?);
         Ok(Response::new(updates.map(move |update| Ok(to_wire(update?))).boxed()))
@@ -60,7 +60,7 @@ impl LedgerService {
         &'a self,
         request: &Request<T>,
         credentials: &'a [Bytes],
-    ) -> impl Future<Output = Result<Reader, Problem>> + use<'a, T> {
+    ) -> impl Future<Output = Result<ReaderIdentity, Problem>> + use<'a, T> {
         self.api.authenticate_reader(request_peer(request.extensions()), credentials)
     }
 
@@ -222,9 +222,9 @@ impl Ledger for LedgerService {
             from_batch: request.from_batch,
             parties: parties.into_iter().collect(),
             content: UpdateContent::Outputs,
-            with_unattributed_refunds: false,
-            with_records: request.with_records,
-            with_progress: request.with_progress,
+            includes_unattributed_refunds: false,
+            includes_outcome_records: request.with_records,
+            includes_progress_reports: request.with_progress,
         };
         let updates = self.api.watch_updates(&reader, watch).await?;
         let to_wire = |filtered: Result<FilteredUpdate, Problem>| match filtered {
@@ -250,8 +250,8 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::WatchEventsRequest>,
     ) -> Result<Response<Self::WatchChangesStream>, Status> {
-        self.stream_events(request, UpdateContent::Changes, |it| {
-            (&convert::BatchChanges { head: it.update.head, events: it.changes }).into()
+        self.stream_events(request, UpdateContent::BalanceChanges, |it| {
+            (&convert::BatchChanges { head: it.update.head, events: it.balance_change_events }).into()
         })
         .await
     }
@@ -268,7 +268,7 @@ impl Ledger for LedgerService {
         &self,
         request: Request<wire::FindPositionRequest>,
     ) -> Result<Response<wire::LogPosition>, Status> {
-        Ok(Response::new(self.api.find_position(request.into_inner()).await?))
+        Ok(Response::new(self.api.find_log_position(request.into_inner()).await?))
     }
 
     async fn get_references(
@@ -300,7 +300,8 @@ impl Ledger for LedgerService {
         request: Request<wire::GetGovernanceRequest>,
     ) -> Result<Response<wire::GetGovernanceResponse>, Status> {
         let wire::GetGovernanceRequest { first_change, consistency: freshness } = request.into_inner();
-        let (status, changes) = self.api.governance(first_change, parse_consistency(freshness.as_ref())?).await?;
+        let (status, changes) =
+            self.api.governance_status_and_changes(first_change, parse_consistency(freshness.as_ref())?).await?;
         let changes = changes.iter().map(|change| canonical_bytes(change).into()).collect();
         Ok(Response::new(wire::GetGovernanceResponse { status: canonical_bytes(&status).into(), changes }))
     }
@@ -324,7 +325,8 @@ impl Ledger for LedgerService {
         if !terms.is_empty() {
             let terms = convert::identifier("terms", &terms).map_err(invalid_field_status)?;
             return Ok(Response::new(
-                (&self.api.proposal_reference(&reader, terms, parse_consistency(freshness.as_ref())?).await?).into(),
+                (&self.api.proposal_reference_status(&reader, terms, parse_consistency(freshness.as_ref())?).await?)
+                    .into(),
             ));
         }
         let party_reference =
@@ -356,7 +358,7 @@ impl Ledger for LedgerService {
     ) -> Result<Response<wire::GetSignedDescriptionResponse>, Status> {
         let request = request.into_inner();
         let asset = convert::asset(request.asset.as_ref()).map_err(invalid_field_status)?;
-        let signed = self.api.signed_description(asset, parse_consistency(request.consistency.as_ref())?).await?;
+        let signed = self.api.signed_asset_description(asset, parse_consistency(request.consistency.as_ref())?).await?;
         let description = signed.as_ref().map(canonical_bytes).unwrap_or_default().into();
         Ok(Response::new(wire::GetSignedDescriptionResponse { description }))
     }

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::api::proofs::encode_attestation;
-use crate::api::{Api, Reader};
+use crate::api::{Api, ReaderIdentity};
 
 /// Serves provers and auditors.
 #[derive(Debug, Clone)]
@@ -44,7 +44,7 @@ impl Proofs for ProofsService {
         &self,
         request: Request<wire::WatchEvidenceRequest>,
     ) -> Result<Response<Self::WatchEvidenceStream>, Status> {
-        let reader = Reader::from_peer(request_peer(request.extensions()));
+        let reader = ReaderIdentity::from_peer(request_peer(request.extensions()));
         let evidence = self.api.watch_evidence(reader, request.into_inner().from_batch).await?;
         let to_wire = |evidence: Result<_, Problem>| {
             evidence.map(|(batch, record)| wire::BatchEvidence { batch, record }).map_err(Status::from)
@@ -104,7 +104,8 @@ impl Proofs for ProofsService {
     ) -> Result<Response<wire::GetSubtreesResponse>, Status> {
         let subtrees =
             request.get_ref().subtrees.iter().map(|it| Subtree { height: it.height, index: it.index }).collect();
-        let roots = self.api.subtree_roots(&Reader::from_peer(request_peer(request.extensions())), subtrees).await?;
+        let roots =
+            self.api.subtree_roots(&ReaderIdentity::from_peer(request_peer(request.extensions())), subtrees).await?;
         let roots =
             roots.iter().map(|root| root.map(|root| Bytes::copy_from_slice(root.as_bytes())).unwrap_or_default());
         Ok(Response::new(wire::GetSubtreesResponse { roots: roots.collect() }))
@@ -115,7 +116,7 @@ impl Proofs for ProofsService {
         request: Request<wire::ProverReport>,
     ) -> Result<Response<wire::AdminResponse>, Status> {
         let peer = request_peer(request.extensions());
-        if !matches!(peer, Peer::Plain | Peer::WithRole(Role::Prover)) {
+        if !matches!(peer, Peer::WithoutTls | Peer::WithRole(Role::Prover)) {
             return Err(access_denied(peer, "reporting a prover's health", "a prover").into());
         }
         self.api.record_prover_report(request.into_inner())?;

@@ -18,13 +18,13 @@ use tokio::time::{Instant, timeout_at};
 use super::{CATCH_UP_TIMEOUT, HeadExchange};
 use crate::round_trips::SAME_REGION_RTT_MAX;
 
-const GRACE_PERIOD: Duration = Duration::from_millis(100);
+const LATE_SIGNATURE_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// Tracks the responses to one signature request that was sent to all other members.
 pub(super) struct SignatureCollection<'a> {
     head_exchange: &'a HeadExchange,
     members: &'a Members,
-    calls: FuturesUnordered<BoxFuture<'static, (NodeId, Option<Bytes>)>>,
+    pending_responses: FuturesUnordered<BoxFuture<'static, (NodeId, Option<Bytes>)>>,
     /// The members that have not responded yet, and that are waited for until the grace period ends.
     awaited_members: BTreeSet<NodeId>,
     signers: Vec<NodeId>,
@@ -41,7 +41,14 @@ impl<'a> SignatureCollection<'a> {
             calls.push(call.map(move |response| (node, response.ok())).boxed());
             awaited_members.insert(node);
         }
-        Self { head_exchange: heads, members, calls, awaited_members, signers: vec![local_id], grace_deadline: None }
+        Self {
+            head_exchange: heads,
+            members,
+            pending_responses: calls,
+            awaited_members,
+            signers: vec![local_id],
+            grace_deadline: None,
+        }
     }
 
     /// Returns the next member that has responded or failed. Returns `None` once the grace period has ended or no
@@ -50,17 +57,17 @@ impl<'a> SignatureCollection<'a> {
         let Some(grace_end) = self.grace_deadline else { return self.next().await };
         self.awaited_members.first()?;
         timeout_at(grace_end, self.next()).await.unwrap_or_else(|_elapsed| {
-            self.head_exchange.overdue_members.lock().extend(&self.awaited_members);
+            self.head_exchange.slow_member_ids.lock().extend(&self.awaited_members);
             None
         })
     }
 
     /// Returns the next member that has responded or failed, ignoring the grace period. This method is cancel safe.
     pub(super) async fn next(&mut self) -> Option<(NodeId, Option<Bytes>)> {
-        let (node, response) = self.calls.next().await?;
+        let (node, response) = self.pending_responses.next().await?;
         self.awaited_members.remove(&node);
         if response.is_some() && self.grace_deadline.is_none_or(|end| Instant::now() < end) {
-            self.head_exchange.overdue_members.lock().remove(&node);
+            self.head_exchange.slow_member_ids.lock().remove(&node);
         }
         Some((node, response))
     }
@@ -76,11 +83,11 @@ impl<'a> SignatureCollection<'a> {
             return;
         }
         let (round_trips, overdue) =
-            (self.head_exchange.round_trips.by_member(), self.head_exchange.overdue_members.lock());
+            (self.head_exchange.round_trips.by_member(), self.head_exchange.slow_member_ids.lock());
         let furthest = self.signers.iter().filter_map(|node| round_trips.get(node)).max();
         let is_further =
             |node: &NodeId| round_trips.get(node).zip(furthest).is_some_and(|(it, to)| *it > *to + SAME_REGION_RTT_MAX);
         self.awaited_members.retain(|node| voters.contains_key(node) && !overdue.contains(node) && !is_further(node));
-        self.grace_deadline = Some(Instant::now() + GRACE_PERIOD);
+        self.grace_deadline = Some(Instant::now() + LATE_SIGNATURE_GRACE_PERIOD);
     }
 }

@@ -26,7 +26,7 @@ use super::{CATCH_UP_TIMEOUT, HeadExchange, IDLE_EXCHANGE_INTERVAL, SignatureCol
 const CACHED_STATEMENTS_MAX: usize = 4_096;
 
 /// A fact about the ledger that nodes co-sign.
-pub(super) trait Statement: Clone + BorshSerialize + BorshDeserialize {
+pub(super) trait CosignableStatement: Clone + BorshSerialize + BorshDeserialize {
     /// The prefix that identifies the statement type in a request. A head exchange request, which uses the same RPC
     /// method, begins with a node id instead.
     const TAG: &'static [u8];
@@ -41,7 +41,7 @@ pub(super) trait Statement: Clone + BorshSerialize + BorshDeserialize {
     fn is_valid_signature(&self, signature: &HeadSignature) -> bool;
 }
 
-impl Statement for FirstDescription {
+impl CosignableStatement for FirstDescription {
     const TAG: &'static [u8] = b"seriatim first..";
     type Subject = AssetType;
 
@@ -67,7 +67,7 @@ impl Statement for FirstDescription {
     }
 }
 
-impl Statement for PolicyStatement {
+impl CosignableStatement for PolicyStatement {
     const TAG: &'static [u8] = b"seriatim inforce";
     type Subject = PolicyId;
 
@@ -107,7 +107,7 @@ struct CosignedStatement<S> {
     collected_at: Instant,
 }
 
-type StatementCache<S> = Mutex<BTreeMap<<S as Statement>::Subject, CosignedStatement<S>>>;
+type StatementCache<S> = Mutex<BTreeMap<<S as CosignableStatement>::Subject, CosignedStatement<S>>>;
 
 /// Caches the latest majority-signed statement for each asset and each signing policy.
 #[derive(Debug, Default)]
@@ -118,7 +118,7 @@ pub(super) struct StatementCaches {
 
 impl HeadExchange {
     /// Collects the members' signatures on the first description that the issuer published for an asset.
-    pub(crate) async fn signed_description(&self, found: (Sequence, AssetDescription)) -> SignedDescription {
+    pub(crate) async fn co_sign_asset_description(&self, found: (Sequence, AssetDescription)) -> SignedDescription {
         let statement = asset_description_statement(&self.state, found);
         let cosigned_statement = self.co_sign(&self.statement_caches.asset_descriptions, statement, |_| true).await;
         SignedDescription::new(cosigned_statement.statement, cosigned_statement.signatures)
@@ -126,7 +126,11 @@ impl HeadExchange {
 
     /// Collects the members' signatures for a policy statement, or returns a cached statement that also covers
     /// `sequence`.
-    pub(crate) async fn signed_policy(&self, statement: PolicyStatement, sequence: Sequence) -> SignedPolicyStatement {
+    pub(crate) async fn co_sign_policy_statement(
+        &self,
+        statement: PolicyStatement,
+        sequence: Sequence,
+    ) -> SignedPolicyStatement {
         let cosigned_statement =
             self.co_sign(&self.statement_caches.policies, statement, |cached| cached.covers(sequence)).await;
         SignedPolicyStatement::new(cosigned_statement.statement, cosigned_statement.signatures)
@@ -134,7 +138,7 @@ impl HeadExchange {
 
     /// Collects signatures from every member that confirms the statement promptly, unless a cached statement can be
     /// reused.
-    async fn co_sign<S: Statement>(
+    async fn co_sign<S: CosignableStatement>(
         &self,
         cache: &StatementCache<S>,
         statement: S,
@@ -151,7 +155,7 @@ impl HeadExchange {
         }
         let request = Bytes::from([S::TAG, &canonical_bytes(&statement)].concat());
         let mut collection = SignatureCollection::begin(self, &status.members, &request);
-        let mut signatures = vec![statement.sign_with(&self.key)];
+        let mut signatures = vec![statement.sign_with(&self.signing_key)];
         while let Some((node, response)) = collection.next_within_grace_period().await {
             let signature = response.and_then(|bytes| HeadSignature::try_from_slice(&bytes).ok());
             let signature =
@@ -170,7 +174,7 @@ impl HeadExchange {
     }
 
     /// Co-signs a peer's statement about an asset description or signing policy, if this replica's state confirms it.
-    pub(super) async fn serve_statement<S: Statement>(&self, body: &[u8]) -> Result<Bytes, CallError> {
+    pub(super) async fn serve_statement<S: CosignableStatement>(&self, body: &[u8]) -> Result<Bytes, CallError> {
         let refusal_error =
             |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };
         let statement = S::try_from_slice(body).ok().ok_or_else(|| refusal_error("the statement cannot be decoded"))?;
@@ -180,6 +184,6 @@ impl HeadExchange {
         if !statement.is_confirmed_by(&self.state) {
             return Err(refusal_error("this node's ledger does not confirm the statement"));
         }
-        Ok(canonical_bytes(&statement.sign_with(&self.key)).into())
+        Ok(canonical_bytes(&statement.sign_with(&self.signing_key)).into())
     }
 }

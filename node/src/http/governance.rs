@@ -22,13 +22,15 @@ pub(super) async fn governance(
     State(api): State<Api>,
     QueryParameters(query): QueryParameters<ConsistencyLevelQuery>,
 ) -> JsonResult {
-    json_response(GovernanceView::from(&api.governance(None, parse_consistency(query.consistency)?).await?.0))
+    json_response(GovernanceView::from(
+        &api.governance_status_and_changes(None, parse_consistency(query.consistency)?).await?.0,
+    ))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ChangesQuery {
+pub(super) struct GovernanceChangesQuery {
     /// The first change to return, numbered from 1.
     #[serde(default)]
     from: u64,
@@ -36,14 +38,15 @@ pub(super) struct ChangesQuery {
 }
 
 /// List the signed changes that have taken effect, in order
-#[utoipa::path(get, path = "/v1/governance/changes", tag = "governance", params(ChangesQuery),
+#[utoipa::path(get, path = "/v1/governance/changes", tag = "governance", params(GovernanceChangesQuery),
     responses((status = 200, description = "A page of changes", body = SignedChangesView)))]
 pub(super) async fn signed_changes(
     State(api): State<Api>,
-    QueryParameters(query): QueryParameters<ChangesQuery>,
+    QueryParameters(query): QueryParameters<GovernanceChangesQuery>,
 ) -> JsonResult {
     let first = query.from.max(1);
-    let (status, changes) = api.governance(Some(first), parse_consistency(query.consistency)?).await?;
+    let (status, changes) =
+        api.governance_status_and_changes(Some(first), parse_consistency(query.consistency)?).await?;
     let next = first.saturating_add(saturating::to_u64(changes.len()));
     let changes = changes.iter().map(Into::into).collect();
     json_response(SignedChangesView { first, changes, next: (next <= status.changes).then_some(next) })

@@ -17,7 +17,7 @@ use utoipa::IntoParams;
 
 use super::query::{ConsistencyLevelQuery, ConsistencyText, parse_consistency};
 use super::{JsonResult, json_response};
-use crate::api::{Api, Reader};
+use crate::api::{Api, ReaderIdentity};
 
 /// Get the ledger's proof progress
 #[utoipa::path(get, path = "/v1/proofs", tag = "proofs", params(ConsistencyLevelQuery),
@@ -39,11 +39,11 @@ fn parse_number(field: &'static str, text: &str) -> Result<u64, Problem> {
     responses((status = 200, description = "The evidence", body = EvidenceView)))]
 pub(super) async fn evidence(
     State(api): State<Api>,
-    reader: Reader,
+    reader: ReaderIdentity,
     PathParameter(batch): PathParameter,
 ) -> JsonResult {
     let batch = parse_number("batch", &batch)?;
-    json_response(EvidenceView { batch, canonical: hex::encode(api.evidence(&reader, batch).await?) })
+    json_response(EvidenceView { batch, canonical: hex::encode(api.batch_evidence(&reader, batch).await?) })
 }
 
 /// Get the attestations for a batch
@@ -88,18 +88,18 @@ pub(super) async fn attestations(
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct WatchQuery {
+pub(super) struct WatchAttestationsQuery {
     /// The number of the first attestation to return; 0 for the next new attestation.
     #[serde(default)]
     from: u64,
 }
 
 /// Stream new attestations as server-sent events
-#[utoipa::path(get, path = "/v1/attestations/watch", tag = "streams", params(WatchQuery),
+#[utoipa::path(get, path = "/v1/attestations/watch", tag = "streams", params(WatchAttestationsQuery),
     responses((status = 200, description = "A stream of `attestation` events", content_type = "text/event-stream", body = AttestationView)))]
 pub(super) async fn watch_attestations(
     State(api): State<Api>,
-    QueryParameters(query): QueryParameters<WatchQuery>,
+    QueryParameters(query): QueryParameters<WatchAttestationsQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, HttpFailure> {
     let attestations = ReceiverStream::new(api.watch_attestations(query.from)?);
     Ok(Sse::new(attestations.map(|found| Ok(attestation_event(found)))).keep_alive(KeepAlive::default()))

@@ -8,12 +8,12 @@ use proto::privacy::CredentialRefusal;
 use rest::HttpFailure;
 use service::access::request_peer;
 
-use crate::api::{Api, Reader};
+use crate::api::{Api, ReaderIdentity};
 
 /// The header that carries read credentials in hexadecimal, separated by commas. The header may be repeated.
 pub(super) const READ_CREDENTIAL_HEADER: &str = "Seriatim-Pass";
 
-impl FromRequestParts<Api> for Reader {
+impl FromRequestParts<Api> for ReaderIdentity {
     type Rejection = HttpFailure;
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, HttpFailure> {

@@ -20,7 +20,7 @@ use utoipa::IntoParams;
 
 use super::query::{ConsistencyLevelQuery, ConsistencyText, parse_consistency};
 use super::{JsonResult, json_response};
-use crate::api::{Api, Reader};
+use crate::api::{Api, ReaderIdentity};
 
 /// The maximum number of asset descriptions in a receipt. Each description may need a call to every peer.
 const ASSET_DESCRIPTIONS_MAX: usize = 64;
@@ -59,7 +59,7 @@ pub(super) struct TransactionQuery {
     responses((status = 200, description = "The transaction's outcome", body = TransactionView)))]
 pub(super) async fn transaction(
     State(api): State<Api>,
-    reader: Reader,
+    reader: ReaderIdentity,
     PathParameter(id): PathParameter,
     QueryParameters(query): QueryParameters<TransactionQuery>,
 ) -> JsonResult {
@@ -74,7 +74,11 @@ pub(super) async fn transaction(
 /// Get a receipt that proves a transaction's outcome
 #[utoipa::path(get, path = "/v1/receipts/{id}", tag = "ledger", params(("id" = String, Path, pattern = "^[0-9a-fA-F]{64}$")),
     responses((status = 200, description = "The receipt", body = ReceiptView)))]
-pub(super) async fn receipt(State(api): State<Api>, reader: Reader, PathParameter(id): PathParameter) -> JsonResult {
+pub(super) async fn receipt(
+    State(api): State<Api>,
+    reader: ReaderIdentity,
+    PathParameter(id): PathParameter,
+) -> JsonResult {
     let id = parse_field("id", &id)?;
     let receipt = api.receipt(&reader, id).await?;
     let status = api.transaction(&reader, id, Consistency::Local, true).await?;
@@ -82,10 +86,10 @@ pub(super) async fn receipt(State(api): State<Api>, reader: Reader, PathParamete
     let policies = policy_statements(&api, received.as_ref(), receipt.record.sequence).await?;
     let assets = received.map(|received| assets_of(&received.transaction().body)).unwrap_or_default();
     let requests =
-        assets.into_iter().take(ASSET_DESCRIPTIONS_MAX).map(|it| api.signed_description(it, Consistency::Local));
+        assets.into_iter().take(ASSET_DESCRIPTIONS_MAX).map(|it| api.signed_asset_description(it, Consistency::Local));
     let descriptions: Vec<_> = try_join_all(requests).await?.into_iter().flatten().collect();
     let view = ReceiptView::from(&receipt).with_transaction(&receipt, status.body.as_deref());
-    json_response(view.with_descriptions(&descriptions).with_policies(&policies))
+    json_response(view.with_asset_descriptions(&descriptions).with_policies(&policies))
 }
 
 /// Collects a signed policy statement for each party that signed the transaction under a signing policy.
@@ -121,7 +125,7 @@ pub(super) struct HoldingsQuery {
     responses((status = 200, description = "A page of holdings", body = HoldingsView)))]
 pub(super) async fn holdings(
     State(api): State<Api>,
-    reader: Reader,
+    reader: ReaderIdentity,
     PathParameter(party): PathParameter,
     QueryParameters(query): QueryParameters<HoldingsQuery>,
 ) -> JsonResult {
@@ -138,7 +142,7 @@ pub(super) async fn holdings(
     responses((status = 200, description = "A page of proposals", body = ProposalsView)))]
 pub(super) async fn proposals(
     State(api): State<Api>,
-    reader: Reader,
+    reader: ReaderIdentity,
     PathParameter(party): PathParameter,
     QueryParameters(query): QueryParameters<HoldingsQuery>,
 ) -> JsonResult {
@@ -155,7 +159,7 @@ pub(super) async fn proposals(
     responses((status = 200, description = "The status", body = TermsStatusView)))]
 pub(super) async fn terms(
     State(api): State<Api>,
-    reader: Reader,
+    reader: ReaderIdentity,
     PathParameter(id): PathParameter,
     QueryParameters(query): QueryParameters<ConsistencyLevelQuery>,
 ) -> JsonResult {
@@ -189,7 +193,7 @@ pub(super) struct ReferenceQuery {
     responses((status = 200, description = "The event", body = EventView)))]
 pub(super) async fn reference(
     State(api): State<Api>,
-    reader: Reader,
+    reader: ReaderIdentity,
     PathParameter(party): PathParameter,
     QueryParameters(query): QueryParameters<ReferenceQuery>,
 ) -> JsonResult {
@@ -231,17 +235,17 @@ pub(super) async fn latest_head(
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct LogSizesQuery {
+pub(super) struct ConsistencyProofQuery {
     old: u64,
     new: u64,
 }
 
 /// Get a proof that the log of size `new` extends the log of size `old`
-#[utoipa::path(get, path = "/v1/consistency", tag = "ledger", params(LogSizesQuery),
+#[utoipa::path(get, path = "/v1/consistency", tag = "ledger", params(ConsistencyProofQuery),
     responses((status = 200, description = "The proof", body = ConsistencyView)))]
 pub(super) async fn consistency_proof(
     State(api): State<Api>,
-    QueryParameters(LogSizesQuery { old, new }): QueryParameters<LogSizesQuery>,
+    QueryParameters(ConsistencyProofQuery { old, new }): QueryParameters<ConsistencyProofQuery>,
 ) -> JsonResult {
     if old > new {
         return Err(Problem::bad_request("old", "is larger than new").into());

@@ -18,7 +18,9 @@ use json::outcomes::{OutcomeView, SubmitResponseView};
 use ledger::{RecordedOutcome, Rejection};
 use proto::convert::{Answer, Decision, SubmissionResult};
 use proto::{Problem, ProblemKind, wire};
-use rest::{HttpFailure, IDEMPOTENCY_KEY, ProblemDetails, TransientResponse, null_as_default, parse_json_body};
+use rest::{
+    HttpFailure, IDEMPOTENCY_KEY_HEADER, ProblemDetails, TransientResponseMarker, null_as_default, parse_json_body,
+};
 use seams::traces::{Arrival, Call};
 use serde::Deserialize;
 use service::connections::Caller;
@@ -77,13 +79,13 @@ pub(super) async fn submit(
     body: Body,
 ) -> Response {
     let caller = caller.map(|Extension(caller)| caller);
-    let is_tls = caller.as_ref().is_some_and(|caller| caller.peer.peer() != Peer::Plain);
+    let is_tls = caller.as_ref().is_some_and(|caller| caller.tls_identity.peer() != Peer::WithoutTls);
     let scheme = if is_tls { "https" } else { "http" };
     let arrival = Arrival::with_headers(&headers, Call::Http { method: "POST", route: "/v1/submissions", scheme });
     let client = caller.as_ref().map(RateLimitKey::from_caller);
     let mut response = handle_request(&api, client.as_ref(), &headers, body, &arrival).await.into_response();
-    if let Some(key) = headers.get(IDEMPOTENCY_KEY) {
-        response.headers_mut().insert(IDEMPOTENCY_KEY, key.clone());
+    if let Some(key) = headers.get(IDEMPOTENCY_KEY_HEADER) {
+        response.headers_mut().insert(IDEMPOTENCY_KEY_HEADER, key.clone());
     }
     response
 }
@@ -102,7 +104,7 @@ async fn handle_request(
         let message = format!("a request may contain at most {SUBMISSIONS_MAX} submissions: send several requests");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
     }
-    let key_use = api.idempotency_keys().bind(&format!("{client:?}"), headers, &[&body])?;
+    let key_use = api.idempotency_keys().bind_key_to_payload(&format!("{client:?}"), headers, &[&body])?;
     let mut response = submit_and_respond(api, client, request, arrival).await.into_response();
     if let Some(key_use) = key_use {
         api.idempotency_keys().mark_if_replayed(&key_use, &mut response);
@@ -134,7 +136,7 @@ async fn submit_and_respond(
                 outcomes: Vec::new(),
                 results: results.iter().map(Into::into).collect(),
             })?;
-            Ok((results.iter().any(is_transient).then_some(Extension(TransientResponse)), view).into_response())
+            Ok((results.iter().any(is_transient).then_some(Extension(TransientResponseMarker)), view).into_response())
         }
         (true, true) | (false, false) => {
             Err(Problem::bad_request("body", "must contain exactly one of \"transactions\" and \"submissions\"").into())

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use utoipa::IntoParams;
 
 use crate::api::updates::{FilteredUpdate, UpdateContent, UpdateFilter};
-use crate::api::{Api, Reader};
+use crate::api::{Api, ReaderIdentity};
 
 /// The header with which browsers resume a stream.
 const LAST_EVENT_ID_HEADER: &str = "last-event-id";
@@ -53,7 +53,7 @@ pub(super) struct UpdatesQuery {
     responses((status = 200, description = "A stream of `update` events", content_type = "text/event-stream", body = UpdateView)))]
 pub(super) async fn updates(
     State(api): State<Api>,
-    reader: Reader,
+    reader: ReaderIdentity,
     headers: HeaderMap,
     QueryParameters(query): QueryParameters<UpdatesQuery>,
 ) -> Result<Response, HttpFailure> {
@@ -71,9 +71,9 @@ pub(super) async fn updates(
         from_batch: resume_from.unwrap_or(query.from),
         parties,
         content: UpdateContent::Outputs,
-        with_unattributed_refunds: false,
-        with_records: query.records,
-        with_progress: query.progress,
+        includes_unattributed_refunds: false,
+        includes_outcome_records: query.records,
+        includes_progress_reports: query.progress,
     };
     let updates = ReceiverStream::new(api.watch_updates(&reader, watch).await?);
     let events =

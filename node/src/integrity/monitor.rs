@@ -9,8 +9,8 @@ use bytes::Bytes;
 use injected_bugs::{InjectedBug, is_injected};
 use seams::sync::Mutex;
 use storage::{
-    DataKind, DetachedContent, DetachedTables, FileEntry, KvChanges, KvStore, Manifest, RowExpiry, ScrubItem,
-    SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
+    DetachedTables, FileEntry, InitialTableContent, KvChanges, KvStore, Manifest, RowExpiry, ScrubItem, SnapshotSink,
+    SnapshotSource, StorageFault, StoredDataKind, Table, WriteOptions,
 };
 
 use super::IntegrityTracker;
@@ -19,7 +19,7 @@ use super::IntegrityTracker;
 /// and backups that read concurrently.
 const PARTIAL_HASHES_MAX: usize = 8;
 
-type Rows = Vec<(Bytes, Bytes)>;
+type KeyValuePairs = Vec<(Bytes, Bytes)>;
 
 /// A wrapper around a key-value store or its `DetachedTables` that reports any corruption that an operation encounters.
 #[derive(Debug)]
@@ -33,14 +33,18 @@ impl<T> MonitoredStore<T> {
         if is_injected(InjectedBug::CorruptReadUnreported) {
             return outcome;
         }
-        outcome.inspect_err(|fault| self.integrity.report_fault(DataKind::Tables, fault))
+        outcome.inspect_err(|fault| self.integrity.report_fault(StoredDataKind::Tables, fault))
     }
 
     fn with_verification(&self, inner: Arc<dyn SnapshotSource>) -> Arc<dyn SnapshotSource> {
         if is_injected(InjectedBug::SnapshotSentUnverified) {
             return inner;
         }
-        Arc::new(VerifyingSnapshot { inner, integrity: self.integrity.clone(), partial_hashes: Mutex::default() })
+        Arc::new(VerifyingSnapshot {
+            inner,
+            integrity: self.integrity.clone(),
+            in_progress_file_hashers: Mutex::default(),
+        })
     }
 }
 
@@ -53,7 +57,7 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
         self.report_if_corrupt(self.inner.get_many(table, keys))
     }
 
-    fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<Rows, StorageFault> {
+    fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<KeyValuePairs, StorageFault> {
         self.report_if_corrupt(self.inner.scan(table, prefix, from, limit))
     }
 
@@ -65,8 +69,8 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
         self.report_if_corrupt(self.inner.sync())
     }
 
-    fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
-        self.report_if_corrupt(self.inner.expire(table, expiry))
+    fn set_row_expiry(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
+        self.report_if_corrupt(self.inner.set_row_expiry(table, expiry))
     }
 
     /// Takes a snapshot. A corrupt file is reported but does not fail the call, because Raft needs a snapshot to
@@ -80,8 +84,10 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
         if let Some(file) = snapshot.manifest().files().iter().find(|file| file.hash() == FileEntry::CORRUPT_FILE_HASH)
         {
             let detail = "it failed verification when a snapshot was taken";
-            self.integrity
-                .report_fault(DataKind::Tables, &StorageFault::corruption(file.name().as_ref(), "a file", detail));
+            self.integrity.report_fault(
+                StoredDataKind::Tables,
+                &StorageFault::corruption(file.name().as_ref(), "a file", detail),
+            );
         }
         Ok(self.with_verification(snapshot))
     }
@@ -94,7 +100,10 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
         self.inner.begin_restore(manifest)
     }
 
-    fn create_detached_tables(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
+    fn create_detached_tables(
+        &self,
+        content: InitialTableContent<'_>,
+    ) -> Result<Box<dyn DetachedTables>, StorageFault> {
         Ok(Box::new(MonitoredStore {
             inner: self.report_if_corrupt(self.inner.create_detached_tables(content))?,
             integrity: self.integrity.clone(),
@@ -125,14 +134,14 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
         self.inner.bytes_on_disk()
     }
 
-    fn table_bytes(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
-        self.inner.table_bytes()
+    fn disk_bytes_per_table(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
+        self.inner.disk_bytes_per_table()
     }
 }
 
 /// Reports corruption in tables that were detached from the store, because they share their files with the store.
 impl DetachedTables for MonitoredStore<Box<dyn DetachedTables>> {
-    fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<Rows, StorageFault> {
+    fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<KeyValuePairs, StorageFault> {
         self.report_if_corrupt(self.inner.scan(table, prefix, from, limit))
     }
 
@@ -140,12 +149,12 @@ impl DetachedTables for MonitoredStore<Box<dyn DetachedTables>> {
         self.report_if_corrupt(self.inner.write(emit))
     }
 
-    fn prepare(&self) -> Result<(), StorageFault> {
-        self.report_if_corrupt(self.inner.prepare())
+    fn prepare_install(&self) -> Result<(), StorageFault> {
+        self.report_if_corrupt(self.inner.prepare_install())
     }
 
-    fn install(self: Box<Self>) -> Result<(), StorageFault> {
-        self.inner.install()
+    fn install_into_store(self: Box<Self>) -> Result<(), StorageFault> {
+        self.inner.install_into_store()
     }
 }
 
@@ -155,14 +164,14 @@ impl DetachedTables for MonitoredStore<Box<dyn DetachedTables>> {
 struct VerifyingSnapshot {
     inner: Arc<dyn SnapshotSource>,
     integrity: IntegrityTracker,
-    partial_hashes: Mutex<VecDeque<(String, Hasher)>>,
+    in_progress_file_hashers: Mutex<VecDeque<(String, Hasher)>>,
 }
 
 impl VerifyingSnapshot {
     fn read_verified(&self, file: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
         let piece = self.inner.read(file, offset, length)?;
         let Some(entry) = self.manifest().file(file) else { return Ok(piece) };
-        let mut partial_hashes = self.partial_hashes.lock();
+        let mut partial_hashes = self.in_progress_file_hashers.lock();
         let resumed_hash = partial_hashes.iter().position(|(name, hasher)| name == file && hasher.count() == offset);
         let resumed_hash = resumed_hash.and_then(|position| partial_hashes.remove(position)).map(|(_, hasher)| hasher);
         let mut is_intact = !piece.is_empty() || offset >= entry.length();
@@ -192,7 +201,7 @@ impl SnapshotSource for VerifyingSnapshot {
         self.integrity.require_intact_tables()?;
         self.read_verified(file, offset, length).inspect_err(|fault| {
             if fault.is_corruption() && !self.is_discarded() {
-                self.integrity.report_fault(DataKind::Snapshot, fault);
+                self.integrity.report_fault(StoredDataKind::Snapshot, fault);
                 self.discard();
             }
         })

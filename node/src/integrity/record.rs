@@ -8,7 +8,7 @@ use std::sync::Arc;
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::identifier::canonical_bytes;
 use seams::Compute;
-use storage::{DataKind, KvVolume, StorageFault};
+use storage::{KvVolume, StorageFault, StoredDataKind};
 use tokio::sync::watch;
 
 use super::IntegrityTracker;
@@ -51,11 +51,11 @@ impl IntegrityRecord {
     /// Reads the integrity record. Returns an empty record if none is stored yet, and `None` if the stored record is
     /// corrupt.
     pub(super) fn read(volume: &dyn KvVolume) -> Result<Option<Self>, StorageFault> {
-        volume.read_record()?.map_or(Ok(Some(Self::default())), |stored| Self::decode(&stored))
+        volume.read_volume_metadata()?.map_or(Ok(Some(Self::default())), |stored| Self::decode(&stored))
     }
 
     pub(super) fn write(&self, volume: &dyn KvVolume) -> Result<(), StorageFault> {
-        volume.write_record(&self.encode())
+        volume.write_volume_metadata(&self.encode())
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -70,23 +70,23 @@ impl IntegrityRecord {
         let record = content.strip_prefix(&[FORMAT_VERSION]).and_then(|rest| Self::try_from_slice(rest).ok());
         record.map(Some).ok_or_else(|| StorageFault::UnknownFormat {
             location: crate::data_dir::INTEGRITY_FILE.into(),
-            found: "a newer version".to_owned(),
-            supported: "integrity record 1",
+            found_format: "a newer version".to_owned(),
+            supported_format: "integrity record 1",
         })
     }
 
     /// Returns the field that holds the unresolved corruption report for `kind`. Returns `None` for snapshots, because
     /// a corrupt snapshot is discarded immediately.
-    pub(super) const fn unresolved_corruption_mut(&mut self, kind: DataKind) -> Option<&mut Option<String>> {
+    pub(super) const fn unresolved_corruption_mut(&mut self, kind: StoredDataKind) -> Option<&mut Option<String>> {
         match kind {
-            DataKind::Tables => Some(&mut self.table_corruption),
-            DataKind::Log => Some(&mut self.log_corruption),
-            DataKind::Snapshot => None,
+            StoredDataKind::Tables => Some(&mut self.table_corruption),
+            StoredDataKind::Log => Some(&mut self.log_corruption),
+            StoredDataKind::Snapshot => None,
         }
     }
 
     /// Records a corruption report. Returns `false` if an earlier unresolved report already covers the same data.
-    pub(super) fn add_corruption_report(&mut self, kind: DataKind, finding: String) -> bool {
+    pub(super) fn add_corruption_report(&mut self, kind: StoredDataKind, finding: String) -> bool {
         let has_corrupt_tables = self.table_corruption.is_some();
         match self.unresolved_corruption_mut(kind) {
             Some(Some(_)) => return false,
@@ -138,8 +138,8 @@ impl IntegrityTracker {
             // Save only newer versions, because after a crash the applied state can be older than the integrity record.
             if stored_version < Some(version(&cluster)) {
                 stored_version = Some(version(&cluster));
-                self.state().record.cluster = Some(cluster.to_stored());
-                self.offload(&*compute, Self::save_or_warn).await;
+                self.state().persistent_record.cluster = Some(cluster.to_stored());
+                self.run_blocking(&*compute, Self::save_or_warn).await;
             }
             if applied.changed().await.is_err() {
                 return;
@@ -149,7 +149,7 @@ impl IntegrityTracker {
 
     /// Returns the cluster configuration that was last saved in the integrity record.
     pub(crate) fn stored_cluster(&self) -> Option<AppliedCluster> {
-        AppliedCluster::from_stored(self.state().record.cluster.clone()?)
+        AppliedCluster::from_stored(self.state().persistent_record.cluster.clone()?)
     }
 }
 
@@ -162,8 +162,8 @@ mod tests {
     #[test]
     fn the_record_matches_its_golden_bytes_and_detects_every_flipped_bit() {
         let mut record = IntegrityRecord { completed_scrub_count: 2, ..IntegrityRecord::default() };
-        assert!(record.add_corruption_report(DataKind::Tables, "a".to_owned()));
-        assert!(!record.add_corruption_report(DataKind::Tables, "b".to_owned()));
+        assert!(record.add_corruption_report(StoredDataKind::Tables, "a".to_owned()));
+        assert!(!record.add_corruption_report(StoredDataKind::Tables, "b".to_owned()));
         let stored = record.encode();
         let golden = "01 010100000061 00 0100000000000000 0100000061 0000000000000000 00000000 0200000000000000 000000";
         assert_eq!(hex::encode(&stored[32..]), golden.replace(' ', ""));

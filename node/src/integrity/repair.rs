@@ -18,9 +18,9 @@ use futures::FutureExt;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::Limits;
 use seams::{BoxFuture, CallError, Compute, Entropy, Method, Transport, offload};
-use sequencer::{AppliedPosition, LogExtent, Members, align_log};
+use sequencer::{AppliedPosition, LogExtent, Members, align_log_with_state_machine};
 use state::{LedgerState, StateFault};
-use storage::{DataKind, KvStore, LogEngine, SnapshotSource, StorageFault};
+use storage::{KvStore, LogEngine, SnapshotSource, StorageFault, StoredDataKind};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -43,7 +43,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a repair tries to fetch tables from peers before it rebuilds them from the local log and snapshots. Peers
 /// are preferred because the local disk may be faulty.
-const LOCAL_FALLBACK_DELAY: Duration = Duration::from_secs(3);
+const LOCAL_REBUILD_FALLBACK_DELAY: Duration = Duration::from_secs(3);
 /// How long a planned repair waits for a peer with healthy tables, or for the other voters to regain a quorum, before
 /// it is abandoned.
 const PLANNED_REPAIR_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -66,10 +66,11 @@ pub(crate) async fn open_state(
     let RepairDependencies { integrity, compute, log, .. } = dependencies;
     let is_repaired = Box::pin(run_pending_repair(options, dependencies)).await?;
     let identity = options.identity;
-    let open_result = integrity.offload(&**compute, move |integrity| {
-        let inner = integrity.0.volume.open().inspect_err(|fault| integrity.report_fault(DataKind::Tables, fault))?;
+    let open_result = integrity.run_blocking(&**compute, move |integrity| {
+        let inner =
+            integrity.0.volume.open().inspect_err(|fault| integrity.report_fault(StoredDataKind::Tables, fault))?;
         let kv: Arc<dyn KvStore> = Arc::new(MonitoredStore { inner, integrity: integrity.clone() });
-        integrity.state().tables = Some(Arc::downgrade(&kv));
+        integrity.state().table_store = Some(Arc::downgrade(&kv));
         let open_result = LedgerState::open(Arc::clone(&kv), identity, Limits::V1);
         // Report inconsistent signing policies as table corruption, because the store's checksums cannot detect a
         // missing row.
@@ -79,15 +80,15 @@ pub(crate) async fn open_state(
                 "the table of signing policies",
                 *detail,
             );
-            integrity.report_fault(DataKind::Tables, &fault);
+            integrity.report_fault(StoredDataKind::Tables, &fault);
         }
         open_result.map(|state| (kv, state))
     });
     let (kv, state) = open_result.await?;
-    let position = state.position().and_then(|position| AppliedPosition::decode(&position));
+    let position = state.applied_raft_position().and_then(|position| AppliedPosition::decode(&position));
     let may_be_replaced = integrity.has_corrupt_tables() || integrity.state().was_record_corrupt;
     if let Some(position) = position.as_ref().filter(|_| may_be_replaced) {
-        align_log(&**log, position.last_entry).await?;
+        align_log_with_state_machine(&**log, position.last_entry).await?;
     }
     // Check that the state covers all purged log entries. The newest snapshot counts too, because Raft restores it if
     // it is ahead of the tables.
@@ -99,11 +100,11 @@ pub(crate) async fn open_state(
     if end < begin {
         let detail = format!("its tables cover {end} log entries, but {begin} were purged from the log");
         let fault = StorageFault::corruption(crate::data_dir::LEDGER_DIRECTORY.as_ref(), "the ledger", detail);
-        integrity.report_fault(DataKind::Tables, &fault);
+        integrity.report_fault(StoredDataKind::Tables, &fault);
         return Err(StateFault::Storage(fault).into());
     }
     if is_repaired {
-        integrity.offload(&**compute, IntegrityTracker::finish_repair).await;
+        integrity.run_blocking(&**compute, IntegrityTracker::finish_repair).await;
     }
     Ok((kv, state))
 }
@@ -136,14 +137,14 @@ async fn run_pending_repair(options: &ReplicaOptions, dependencies: &RepairDepen
     };
     match outcome.await {
         Ok(()) => Ok(true),
-        Err(fault @ (ReplicaFault::Unrepairable(_) | ReplicaFault::State(_))) if mode == RepairMode::Planned => {
+        Err(fault @ (ReplicaFault::Unrepairable(_) | ReplicaFault::LedgerState(_))) if mode == RepairMode::Planned => {
             tracing::warn!(%fault, "the repair was abandoned; continuing with the old tables");
             integrity.set_repair_activity(format!("The last repair was abandoned, and will be retried: {fault}"));
             integrity.state().abandoned_repair_count += 1;
             Ok(false)
         }
         Err(ReplicaFault::Unrepairable(reason)) => {
-            let finding = integrity.state().record.table_corruption.clone().unwrap_or_default();
+            let finding = integrity.state().persistent_record.table_corruption.clone().unwrap_or_default();
             Err(ReplicaFault::Unrepairable(format!("the tables cannot be repaired: {finding}. {reason}")))
         }
         Err(fault) => Err(fault),
@@ -153,7 +154,7 @@ async fn run_pending_repair(options: &ReplicaOptions, dependencies: &RepairDepen
 /// A token showing that the replacement tables are complete, verified and closed.
 struct StagedTables {
     /// The Raft log index that follows the last entry applied to the replacement tables.
-    end_index: u64,
+    next_raft_index: u64,
 }
 
 struct TableRepair<'a> {
@@ -173,7 +174,7 @@ impl<'a> TableRepair<'a> {
         mode: RepairMode,
     ) -> Result<Self, ReplicaFault> {
         let RepairDependencies { integrity, transport, entropy, log, compute } = dependencies;
-        integrity.offload(&**compute, IntegrityTracker::save).await.map_err(StateFault::Storage)?;
+        integrity.run_blocking(&**compute, IntegrityTracker::save).await.map_err(StateFault::Storage)?;
         let cluster = integrity.stored_cluster().unwrap_or_else(|| AppliedCluster::genesis(&options.identity));
         let applied_end = if is_injected(InjectedBug::RepairHidesRollback) { u64::MAX } else { 0 };
         let peers =
@@ -199,7 +200,7 @@ impl<'a> TableRepair<'a> {
             }
         };
         assert!(
-            staged_tables.end_index >= self.first_log_index,
+            staged_tables.next_raft_index >= self.first_log_index,
             "the old tables stay until the log can continue their replacement"
         );
         assert!(
@@ -208,7 +209,7 @@ impl<'a> TableRepair<'a> {
         );
         self.peers.close().await.map_err(ReplicaFault::Excluded)?;
         let promote_result =
-            integrity.offload(&*self.dependencies.compute, |it| it.0.volume.promote_staged_store()).await;
+            integrity.run_blocking(&*self.dependencies.compute, |it| it.0.volume.promote_staged_store()).await;
         Ok(promote_result.map_err(StateFault::Storage)?)
     }
 
@@ -246,11 +247,11 @@ impl<'a> TableRepair<'a> {
                 Err(FetchFault::Disk(fault)) => return Err(fault.into()),
                 Err(FetchFault::Unavailable(obstacle)) => obstacle,
             };
-            if progress.take_hashing_flag() {
+            if progress.take_peers_hashing_flag() {
                 waiting_since = Instant::now();
             }
             let wait_duration = if has_peers { waiting_since.elapsed() } else { Duration::MAX };
-            if wait_duration >= LOCAL_FALLBACK_DELAY
+            if wait_duration >= LOCAL_REBUILD_FALLBACK_DELAY
                 && !std::mem::replace(&mut has_tried_local, true)
                 && let Some(staged) = self.stage_from_local_disk().await?
             {
@@ -261,7 +262,7 @@ impl<'a> TableRepair<'a> {
             }
             // Wait before reporting that no healthy peer is reachable, because peers need some time to confirm this
             // node's restart.
-            if wait_duration >= LOCAL_FALLBACK_DELAY || obstacle != NO_HEALTHY_PEER_MESSAGE {
+            if wait_duration >= LOCAL_REBUILD_FALLBACK_DELAY || obstacle != NO_HEALTHY_PEER_MESSAGE {
                 integrity.set_repair_activity(obstacle);
             }
             sleep(RETRY_DELAY).await;
@@ -273,15 +274,15 @@ impl<'a> TableRepair<'a> {
         survey: &PeerReports,
         progress: &mut FetchProgress,
     ) -> Result<StagedTables, FetchFault> {
-        let source_state = locate_source_state(&self.fetcher, survey, self.first_log_index, progress)
+        let source_state = request_peer_state_export(&self.fetcher, survey, self.first_log_index, progress)
             .await
             .map_err(FetchFault::Unavailable)?;
         let state = Arc::new(self.stage_empty_state().await.map_err(FetchFault::Disk)?);
         let (position, import) = self.fetcher.download(&source_state, &state).await?;
         // Finish the import, which also verifies the unspent outputs against the head.
         offload(&*self.dependencies.compute, move || state.finish_restore(Box::new(import))).await?;
-        tracing::info!(index = position.last_entry.index, sources = ?source_state.sources(), "fetched new tables");
-        Ok(StagedTables { end_index: position.last_entry.index + 1 })
+        tracing::info!(index = position.last_entry.index, sources = ?source_state.source_nodes(), "fetched new tables");
+        Ok(StagedTables { next_raft_index: position.last_entry.index + 1 })
     }
 
     /// Builds the replacement tables from the local log or a local snapshot. Returns `None` if neither is usable.
@@ -289,9 +290,9 @@ impl<'a> TableRepair<'a> {
         let RepairDependencies { integrity, compute, .. } = self.dependencies;
         if self.first_log_index == 0 {
             tracing::info!("rebuilding the tables from this node's complete log");
-            return self.stage_empty_state().await.map(|_| Some(StagedTables { end_index: 0 }));
+            return self.stage_empty_state().await.map(|_| Some(StagedTables { next_raft_index: 0 }));
         }
-        let mut snapshots = integrity.offload(&**compute, |it| it.0.volume.checkpoints()).await;
+        let mut snapshots = integrity.run_blocking(&**compute, |it| it.0.volume.checkpoints()).await;
         snapshots.retain(|snapshot| snapshot_end_index(&**snapshot) >= self.first_log_index);
         for snapshot in snapshots {
             let (state, end) = (self.stage_empty_state().await?, snapshot_end_index(&*snapshot));
@@ -303,7 +304,7 @@ impl<'a> TableRepair<'a> {
             match restore_job.await {
                 Ok(true) => {
                     tracing::info!("rebuilding the tables from one of this node's snapshots");
-                    return Ok(Some(StagedTables { end_index: end }));
+                    return Ok(Some(StagedTables { next_raft_index: end }));
                 }
                 Err(full @ StateFault::Storage(StorageFault::DiskFull { .. })) => return Err(full),
                 Ok(false) | Err(_) => tracing::warn!("one of this node's snapshots is corrupt too"),
@@ -313,12 +314,12 @@ impl<'a> TableRepair<'a> {
     }
 
     async fn stage_empty_state(&self) -> Result<LedgerState, StateFault> {
-        let ReplicaOptions { identity, protocol_newest, .. } = *self.options;
+        let ReplicaOptions { identity, newest_supported_protocol: protocol_newest, .. } = *self.options;
         let open = move |integrity: &IntegrityTracker| {
             LedgerState::open(integrity.0.volume.create_staged_store()?, identity, Limits::V1)?
                 .with_newest_supported_protocol(protocol_newest)
         };
-        self.dependencies.integrity.offload(&*self.dependencies.compute, open).await
+        self.dependencies.integrity.run_blocking(&*self.dependencies.compute, open).await
     }
 }
 
@@ -331,7 +332,7 @@ impl Drop for TableRepair<'_> {
 
 /// Chooses a peer to supply replacement tables, and asks it to export its state. On a governed ledger, the state must
 /// also be co-signed. On failure, returns a message with the cause and its remedy.
-pub(super) async fn locate_source_state(
+pub(super) async fn request_peer_state_export(
     fetcher: &StateFetcher,
     survey: &PeerReports,
     log_begin: u64,
@@ -350,7 +351,7 @@ pub(super) async fn locate_source_state(
     let goal = FetchParameters {
         supplier,
         is_supplier_leader: report.is_leader,
-        index_min: log_begin.saturating_sub(1),
+        log_index_min: log_begin.saturating_sub(1),
         members: Members { voters, ..Members::default() },
         is_repair: true,
     };
@@ -364,7 +365,7 @@ pub(super) async fn locate_source_state(
 impl IntegrityTracker {
     /// Fails, with advice for the operator, if the log is also corrupt or the tables have been repaired too often.
     pub(super) fn require_repairable(&self) -> Result<(), String> {
-        let record = &self.state().record;
+        let record = &self.state().persistent_record;
         let cause = if record.log_corruption.is_some() && self.pending_repair() != Some(RepairMode::Forced) {
             "Its log is corrupt too".to_owned()
         } else if record.has_too_many_repairs(self.0.clock.unix_millis()) {
@@ -378,7 +379,7 @@ impl IntegrityTracker {
     fn finish_repair(&self) {
         {
             let mut state = self.state();
-            state.record.add_repair(self.0.clock.unix_millis());
+            state.persistent_record.add_repair(self.0.clock.unix_millis());
             (state.abandoned_repair_count, state.repair_activity) = (0, None);
         }
         self.save_or_warn();

@@ -9,7 +9,7 @@ use sequencer::{NodeId, Sequencer};
 use state::LedgerState;
 use tokio::time::{Instant, sleep};
 
-use super::repair::{NO_HEALTHY_PEER_MESSAGE, locate_source_state};
+use super::repair::{NO_HEALTHY_PEER_MESSAGE, request_peer_state_export};
 use super::survey::{PeerReport, PeerReports, RepairPeerRequest};
 use super::{IntegrityTracker, RepairMode};
 use crate::leadership::{HandoverReason, Leadership, hand_over};
@@ -20,7 +20,7 @@ const NO_SPARE_VOTER_MESSAGE: &str = "The cluster has no quorum without this nod
      finds no healthy copy, restore a backup (docs/runbooks/backup-and-restore.md)";
 /// The minimum pause between attempts to schedule a repair. The actual pause is random, up to twice this value, so that
 /// nodes that compete for the repair lease do not keep colliding.
-const SCHEDULING_PAUSE_MS_MIN: u64 = 300;
+const SCHEDULING_RETRY_DELAY_MS_MIN: u64 = 300;
 /// The initial back-off after an abandoned repair. It doubles with each further abandoned repair, up to about 40
 /// minutes.
 const REPAIR_BACKOFF_INITIAL: Duration = Duration::from_secs(5);
@@ -59,7 +59,10 @@ pub(crate) async fn schedule_repairs(dependencies: SchedulerDependencies) {
         }
         // Note the commit index. A peer counts as up to date if it has applied that entry by the end of the pause.
         let committed_index = sequencer.status().last_committed.map(|id| id.index);
-        sleep(Duration::from_millis(SCHEDULING_PAUSE_MS_MIN + next_u64(&**entropy) % SCHEDULING_PAUSE_MS_MIN)).await;
+        sleep(Duration::from_millis(
+            SCHEDULING_RETRY_DELAY_MS_MIN + next_u64(&**entropy) % SCHEDULING_RETRY_DELAY_MS_MIN,
+        ))
+        .await;
         let round = RepairSchedulingAttempt { dependencies: &dependencies, committed_index };
         round.transfer_leadership(HandoverReason::Corruption).await;
         if !integrity.has_corrupt_tables() || Instant::now() < not_before {
@@ -81,7 +84,7 @@ pub(crate) async fn schedule_repairs(dependencies: SchedulerDependencies) {
 }
 
 /// The voters that keep the cluster available during a repair.
-struct RemainingQuorum {
+struct QuorumDuringRepair {
     healthy_voters: Vec<NodeId>,
     /// The total number of voters, including unhealthy voters.
     voter_count: usize,
@@ -95,7 +98,7 @@ struct RepairSchedulingAttempt<'a> {
 impl RepairSchedulingAttempt<'_> {
     /// Checks the preconditions for a repair, acquires the repair lease and transfers leadership. The error says why
     /// the node cannot stop yet.
-    async fn prepare_repair(&self, reports: &PeerReports) -> Result<RemainingQuorum, String> {
+    async fn prepare_repair(&self, reports: &PeerReports) -> Result<QuorumDuringRepair, String> {
         let SchedulerDependencies { integrity, sequencer, peers, .. } = self.dependencies;
         let local_id = sequencer.id();
         integrity.require_repairable()?;
@@ -135,7 +138,7 @@ impl RepairSchedulingAttempt<'_> {
             0 => Err(NO_HEALTHY_PEER_MESSAGE.to_owned()),
             // Too few peers are available to co-sign the state that the repair would download, so the operator must
             // approve its hash with `--accept-state`. Until then, the error reports the hash to check.
-            _ => locate_source_state(
+            _ => request_peer_state_export(
                 self.dependencies.state_transfer.fetcher(),
                 reports,
                 purged + 1,
@@ -151,7 +154,7 @@ impl RepairSchedulingAttempt<'_> {
         &self,
         survey: &PeerReports,
         condition: impl Fn(&PeerReport) -> bool,
-    ) -> Result<RemainingQuorum, String> {
+    ) -> Result<QuorumDuringRepair, String> {
         let members = self.dependencies.sequencer.status().members;
         let keeps_up = |report: &PeerReport| report.has_leader && Some(report.applied_end_index) > self.committed_index;
         let voters = survey.reports().filter(|(node, _)| members.voters.contains_key(node));
@@ -160,7 +163,7 @@ impl RepairSchedulingAttempt<'_> {
         if (healthy_voters.len() * 2 > members.voters.len() && members.is_committed && !members.is_joint)
             || is_injected(InjectedBug::RepairIgnoresQuorum)
         {
-            return Ok(RemainingQuorum { healthy_voters, voter_count: members.voters.len() });
+            return Ok(QuorumDuringRepair { healthy_voters, voter_count: members.voters.len() });
         }
         Err(
             "It keeps voting until the other voters have a quorum without it. Start or upgrade the missing voters"

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use injected_bugs::{InjectedBug, is_injected};
 use seams::priority::Priority;
 use seams::{Compute, offload};
-use storage::{DataKind, KvStore, LogEngine, ScrubItem, StorageFault};
+use storage::{KvStore, LogEngine, ScrubItem, StorageFault, StoredDataKind};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::IntegrityTracker;
@@ -16,7 +16,7 @@ use crate::replica_options::ScrubOptions;
 
 /// After a scrub pass, the scrubber pauses for this multiple of the pass's duration. A small ledger is therefore
 /// checked often, with the same small share of disk bandwidth as a large ledger.
-const SCRUB_PAUSE_FACTOR: u32 = 20;
+const PAUSE_TO_SCRUB_TIME_RATIO: u32 = 20;
 /// The shortest pause between scrub passes. It also delays the first pass, so that a starting node can catch up.
 const SCRUB_PAUSE_MIN: Duration = Duration::from_secs(30);
 /// How often the scrub cursor is saved to disk.
@@ -39,7 +39,7 @@ impl IntegrityTracker {
         let mut state = self.state();
         state.scrub_progress = ScrubProgress { is_full_scrub_requested: true, ..ScrubProgress::default() };
         self.0.scrub_requested.notify_one();
-        state.record.completed_scrub_count + 1
+        state.persistent_record.completed_scrub_count + 1
     }
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Scrubber {
     pub(crate) options: ScrubOptions,
     pub(crate) integrity: IntegrityTracker,
     pub(crate) log: Arc<dyn LogEngine>,
-    pub(crate) kv: Arc<dyn KvStore>,
+    pub(crate) kv_store: Arc<dyn KvStore>,
     pub(crate) compute: Arc<dyn Compute>,
 }
 
@@ -73,10 +73,10 @@ impl Scrubber {
         let (cursor, reports_before) = {
             let mut state = self.integrity.state();
             if std::mem::take(&mut state.scrub_progress.is_full_scrub_requested) {
-                state.record.scrub_cursor = None;
+                state.persistent_record.scrub_cursor = None;
                 self.integrity.0.scrub_requested.notified().now_or_never();
             }
-            (state.record.scrub_cursor.clone(), state.corruption_report_counts.clone())
+            (state.persistent_record.scrub_cursor.clone(), state.corruption_report_counts.clone())
         };
         self.integrity.verify_startup_files(&*self.compute).await;
         let mut saved_at = Instant::now();
@@ -86,10 +86,10 @@ impl Scrubber {
             if self.is_new_scrub_requested() {
                 return Ok(());
             }
-            self.integrity.state().record.scrub_cursor = Some(name);
+            self.integrity.state().persistent_record.scrub_cursor = Some(name);
             if saved_at.elapsed() >= CURSOR_SAVE_INTERVAL {
                 saved_at = Instant::now();
-                self.integrity.offload(&*self.compute, IntegrityTracker::save_or_warn).await;
+                self.integrity.run_blocking(&*self.compute, IntegrityTracker::save_or_warn).await;
             }
         }
         {
@@ -97,30 +97,30 @@ impl Scrubber {
             if state.scrub_progress.is_full_scrub_requested {
                 return Ok(());
             }
-            for kind in [DataKind::Log, DataKind::Tables] {
+            for kind in [StoredDataKind::Log, StoredDataKind::Tables] {
                 let is_clean =
                     cursor.is_none() && state.corruption_report_counts.get(&kind) == reports_before.get(&kind);
                 // Clear the recorded corruption after a clean full scrub, because a log purge, a compaction or a
                 // snapshot from the leader may have removed the corrupt file.
                 if is_clean
                     && !self.integrity.is_repairing()
-                    && state.record.unresolved_corruption_mut(kind).and_then(Option::take).is_some()
+                    && state.persistent_record.unresolved_corruption_mut(kind).and_then(Option::take).is_some()
                 {
                     tracing::info!(?kind, "a complete scrub pass no longer finds the corruption");
                 }
             }
-            state.record.completed_scrub_count += 1;
-            (state.record.last_scrub_end_unix_ms, state.record.scrub_cursor) =
+            state.persistent_record.completed_scrub_count += 1;
+            (state.persistent_record.last_scrub_end_unix_ms, state.persistent_record.scrub_cursor) =
                 (Some(self.integrity.0.clock.unix_millis()), None);
             (state.scrub_progress.scrubbed_bytes, state.scrub_progress.error) =
                 (state.scrub_progress.total_bytes, None);
         }
-        self.integrity.offload(&*self.compute, IntegrityTracker::save_or_warn).await;
+        self.integrity.run_blocking(&*self.compute, IntegrityTracker::save_or_warn).await;
         Ok(())
     }
 
     async fn list_remaining_items(&self, cursor: Option<&String>) -> Result<Vec<ScrubItem>, StorageFault> {
-        let kv = Arc::clone(&self.kv);
+        let kv = Arc::clone(&self.kv_store);
         let mut items = offload(&*self.compute, move || kv.scrub_items()).await?;
         items.extend(self.log.scrub_items());
         items.sort_by(|one, other| one.name.cmp(&other.name));
@@ -137,7 +137,7 @@ impl Scrubber {
     async fn verify_item(&self, mut item: ScrubItem) -> Result<(), StorageFault> {
         while !self.is_new_scrub_requested() {
             let began = Instant::now();
-            let step_result = self.integrity.offload(&*self.compute, move |integrity| {
+            let step_result = self.integrity.run_blocking(&*self.compute, move |integrity| {
                 let step = Priority::Background.run(&mut item.verify_next_chunk);
                 if let Some(fault) = step.as_ref().err().filter(|_| !is_injected(InjectedBug::ScrubFindingIgnored)) {
                     integrity.report_fault(item.kind, fault);
@@ -165,7 +165,7 @@ impl Scrubber {
 }
 
 fn pause_after_scrub(pass_duration: Duration, interval: Duration) -> Duration {
-    (pass_duration * SCRUB_PAUSE_FACTOR).max(SCRUB_PAUSE_MIN).min(interval.saturating_sub(pass_duration))
+    (pass_duration * PAUSE_TO_SCRUB_TIME_RATIO).max(SCRUB_PAUSE_MIN).min(interval.saturating_sub(pass_duration))
 }
 
 #[cfg(test)]

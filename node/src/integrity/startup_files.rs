@@ -25,7 +25,7 @@ pub(crate) struct StartupFiles {
     /// The path of the node's key file, or `None` if the key came from a pipe, which cannot be read again.
     pub(crate) key_file: Option<PathBuf>,
     pub(crate) public_key: Party,
-    pub(crate) tls: Option<tls::Files>,
+    pub(crate) tls_files: Option<tls::Files>,
 }
 
 impl StartupFiles {
@@ -60,19 +60,20 @@ impl IntegrityTracker {
     pub(super) async fn verify_startup_files(&self, compute: &dyn Compute) {
         let Some(files) = self.state().startup_files.clone() else { return };
         let verify = move |integrity: &Self| {
-            let tables = integrity.state().tables.as_ref().and_then(Weak::upgrade);
+            let tables = integrity.state().table_store.as_ref().and_then(Weak::upgrade);
             let mut findings = tables.map(|tables| tables.verify_startup_files()).unwrap_or_default();
             findings.extend(files.log.upgrade().iter().flat_map(|log| log.verify_startup_files()));
             findings.extend(files.key_file_problem());
-            let identity = files.tls.map(|files| tls::Identity::serving(files, tls::Role::Node(integrity.0.node)));
+            let identity =
+                files.tls_files.map(|files| tls::Identity::serving(files, tls::Role::Node(integrity.0.node)));
             findings.extend(identity.and_then(Result::err).map(|fault| fault.to_string()));
-            integrity.state().startup_findings = findings;
+            integrity.state().startup_file_faults = findings;
         };
-        self.offload(compute, verify).await;
+        self.run_blocking(compute, verify).await;
     }
 
     pub(crate) fn startup_files_warning(&self) -> Option<String> {
-        let findings = self.state().startup_findings.join("; ");
+        let findings = self.state().startup_file_faults.join("; ");
         (!findings.is_empty()).then(|| {
             format!("do not restart this node until its startup files are restored (docs/runbooks/corruption.md): {findings}")
         })

@@ -10,20 +10,20 @@ use super::record::DiskHistory;
 impl IntegrityTracker {
     /// Whether there is unresolved corruption in the tables or the log.
     pub fn has_corruption(&self) -> bool {
-        let record = &self.state().record;
+        let record = &self.state().persistent_record;
         record.table_corruption.is_some() || record.log_corruption.is_some()
     }
 
     /// Returns the detected corruption, the repair history and the scrub progress.
     pub fn status(&self) -> wire::IntegrityStatus {
         let state = self.state();
-        let (record, scrub) = (&state.record, &state.scrub_progress);
+        let (record, scrub) = (&state.persistent_record, &state.scrub_progress);
         wire::IntegrityStatus {
             findings: record
                 .table_corruption
                 .iter()
                 .chain(&record.log_corruption)
-                .chain(&state.startup_findings)
+                .chain(&state.startup_file_faults)
                 .cloned()
                 .collect(),
             incidents: record.disk_history.incident_count,
@@ -42,14 +42,14 @@ impl IntegrityTracker {
         Some(format!(
             "found corruption in the tables: {}. The node will repair its tables when a healthy peer is available \
              (docs/runbooks/corruption.md)",
-            self.state().record.table_corruption.as_ref()?
+            self.state().persistent_record.table_corruption.as_ref()?
         ))
     }
 
     /// Returns a message that describes the current step of an unfinished repair, or the condition that blocks it.
     pub fn repair_status_message(&self) -> Option<String> {
         let state = self.state();
-        state.record.table_corruption.as_ref()?;
+        state.persistent_record.table_corruption.as_ref()?;
         Some(format!("node {}: the repair is not finished. {}", self.0.node, state.repair_activity.as_ref()?))
     }
 
@@ -57,7 +57,7 @@ impl IntegrityTracker {
         Some(format!(
             "found corruption in the log: {}. The node cannot restart while its log includes that segment. Replace \
              the node, using a new node id (docs/runbooks/members.md)",
-            self.state().record.log_corruption.as_ref()?
+            self.state().persistent_record.log_corruption.as_ref()?
         ))
     }
 
@@ -72,7 +72,7 @@ impl IntegrityTracker {
     pub fn suspect_disk_warning(&self) -> Option<String> {
         let DiskHistory {
             incident_count: incidents, last_corruption_report: last_finding, repair_count: repairs, ..
-        } = self.state().record.disk_history.clone();
+        } = self.state().persistent_record.disk_history.clone();
         (incidents > 0 && !self.has_corruption()).then(|| {
             format!(
                 "the node has recovered from corruption (findings: {incidents}, repairs: {repairs}), so its disk is suspect. Last \
@@ -84,8 +84,8 @@ impl IntegrityTracker {
 
     /// Clears the warning about resolved corruption, and resets the repair count. Unresolved corruption is still
     /// reported.
-    pub(crate) async fn clear_warning(&self, compute: &dyn Compute) -> Result<(), StorageFault> {
-        self.state().record.disk_history = DiskHistory::default();
-        self.offload(compute, Self::save).await
+    pub(crate) async fn clear_resolved_corruption_warning(&self, compute: &dyn Compute) -> Result<(), StorageFault> {
+        self.state().persistent_record.disk_history = DiskHistory::default();
+        self.run_blocking(compute, Self::save).await
     }
 }

@@ -27,7 +27,7 @@ pub(crate) const REPAIR_REQUEST_PREFIX: MessagePrefix = MessagePrefix(b"\xffrepa
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The duration of the repair lease. It is long enough for a replica to stop and begin its repair, which renews the
 /// lease every second.
-const LEASE_DURATION: Duration = Duration::from_secs(8);
+const REPAIR_LEASE_DURATION: Duration = Duration::from_secs(8);
 
 /// A request from a node with corrupt tables. The response is always a [`PeerReport`].
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
@@ -54,7 +54,7 @@ pub(super) struct PeerReport {
     pub(super) applied_end_index: u64,
     incarnation: Option<Incarnation>,
     keys_by_node: BTreeMap<NodeId, Party>,
-    addresses: Vec<(NodeId, String)>,
+    member_addresses: Vec<(NodeId, String)>,
 }
 
 impl PeerReport {
@@ -63,14 +63,14 @@ impl PeerReport {
     fn is_from_same_cluster(&self, reporter: NodeId, peers: &Peers) -> bool {
         match (peers.incarnation().zip(self.incarnation), self.keys_by_node.get(&peers.id())) {
             (Some((local, other)), _) => local == other,
-            (None, Some(key)) => *key == peers.key(),
+            (None, Some(key)) => *key == peers.public_key(),
             // This node may have failed after joining but before registering its key, so check its membership and the
             // reporting peer's key instead.
             (None, None) => {
-                self.addresses.iter().any(|(member, _)| *member == peers.id())
+                self.member_addresses.iter().any(|(member, _)| *member == peers.id())
                     && peers
                         .applied_cluster()
-                        .keys
+                        .keys_by_node
                         .get(&reporter)
                         .is_some_and(|key| self.keys_by_node.get(&reporter) == Some(key))
             }
@@ -87,7 +87,7 @@ impl PeerReports {
     pub(super) async fn collect(peers: &Peers, request: RepairPeerRequest) -> Self {
         let (mut survey, known) = (Self::default(), peers.known_addresses());
         survey.query_members(peers, request, &known).await;
-        let reported_members = survey.reports().flat_map(|(_, report)| &report.addresses);
+        let reported_members = survey.reports().flat_map(|(_, report)| &report.member_addresses);
         let unqueried_members =
             reported_members.filter(|(node, _)| *node != peers.id() && !survey.0.contains_key(node));
         let unqueried_members = unqueried_members
@@ -142,7 +142,7 @@ impl IntegrityTracker {
         let is_free_for = |node| lease.is_none_or(|(holder, _)| holder == node);
         match request {
             RepairPeerRequest::AcquireLease(node) if is_free_for(node) => {
-                *lease = Some((node, Instant::now() + LEASE_DURATION))
+                *lease = Some((node, Instant::now() + REPAIR_LEASE_DURATION))
             }
             RepairPeerRequest::ReleaseLease(node) if is_free_for(node) => *lease = None,
             RepairPeerRequest::GetReport | RepairPeerRequest::AcquireLease(_) | RepairPeerRequest::ReleaseLease(_) => {}
@@ -174,12 +174,12 @@ pub(crate) async fn respond_to_repair_request(
         can_supply_tables: is_running
             && status.members.voters.contains_key(&status.id)
             && !integrity.has_corrupt_tables()
-            && heads.last_divergence().is_none_or(|difference| !difference.is_disputed),
+            && heads.last_divergence().is_none_or(|difference| !difference.is_local_head_disputed),
         has_corruption: integrity.has_corruption(),
         has_governors: applied.governance.settings.has_governors(),
         applied_end_index: status.last_applied.map_or(0, |id| id.index + 1),
         incarnation: peers.incarnation(),
-        keys_by_node: applied.keys.clone(),
-        addresses: addresses.collect(),
+        keys_by_node: applied.keys_by_node.clone(),
+        member_addresses: addresses.collect(),
     })
 }

@@ -17,15 +17,15 @@ use crate::network::{shared_link_transfer_time, slowest_link_transfer_time};
 
 /// The factor by which a voter must replicate test data faster than the stalled leader commits, in order to replace it.
 /// The margin is needed because a real commit takes two disk syncs, while the test takes only one.
-const SUCCESSOR_SPEED_UP_MIN: u32 = 4;
+const SUCCESSOR_SPEEDUP_FACTOR_MIN: u32 = 4;
 /// The maximum size of the test data that voters exchange to measure replication speed, in bytes. It equals the size of
 /// a full message of log entries.
 pub(super) const TRIAL_BYTES_MAX: u32 = 1 << 20;
 /// The multiplier for the stall timeout on congested links, where even a small message waits in deep queues.
-const CONGESTED_TIMEOUT_FACTOR: u32 = 3;
+const CONGESTED_STALL_TIMEOUT_FACTOR: u32 = 3;
 /// The multiplier for the stall timeout when only a minority of voters is delayed and the leader can still replicate
 /// test data to a majority.
-const MINORITY_TIMEOUT_FACTOR: u32 = 4;
+const MINORITY_STALL_TIMEOUT_FACTOR: u32 = 4;
 /// The number of times that the stall timeout doubles for each former leader that stepped down but can replicate test
 /// data normally. A stall that recurs under a new leader probably affects all nodes, so another leader change would not
 /// help.
@@ -58,7 +58,7 @@ pub(super) struct FollowerObservation {
 /// The parameters of a replication trial, in which each voter must store `bytes` on its peers within `time_limit`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReplicationTrialPlan {
-    pub(super) bytes: u32,
+    pub(super) payload_bytes: u32,
     pub(super) time_limit: Duration,
 }
 
@@ -124,7 +124,7 @@ pub(super) fn decide_leader_action(observed: &LeaderObservations) -> LeaderActio
         // On congested links, extend the timeout so that the data in flight can arrive. Testing the voters' replication
         // speed now would take bandwidth from that data.
         let stall_timeout = if observed.is_congested {
-            (observed.stall_timeout * CONGESTED_TIMEOUT_FACTOR).max(shared_link_transfer_time(longest.bytes))
+            (observed.stall_timeout * CONGESTED_STALL_TIMEOUT_FACTOR).max(shared_link_transfer_time(longest.bytes))
         } else {
             observed.stall_timeout
         };
@@ -166,11 +166,11 @@ pub(super) fn decide_leader_action(observed: &LeaderObservations) -> LeaderActio
         let demoted_successors = eligible_successors().filter(|(_, result)| result.is_demoted);
         let stall_timeout = demoted_successors
             .fold(observed.stall_timeout, |time, _| time.saturating_mul(1 << RECURRING_STALL_TIMEOUT_DOUBLINGS));
-        quorum_wait.max(minority / MINORITY_TIMEOUT_FACTOR) >= stall_timeout
+        quorum_wait.max(minority / MINORITY_STALL_TIMEOUT_FACTOR) >= stall_timeout
     } else if result.is_demoted && !observed.leader_pending_work.age.is_zero() && !is_unchecked {
         // Wait longer before handing over to a voter that has already failed as leader. The current leader may have
         // been slow to replicate the test data only because of its own backlog.
-        longest.age >= observed.stall_timeout * SUCCESSOR_SPEED_UP_MIN
+        longest.age >= observed.stall_timeout * SUCCESSOR_SPEEDUP_FACTOR_MIN
     } else {
         // Hand over if the delay is still at least half the stall timeout, because a slow leader's delay fluctuates. A
         // temporary stall of all nodes would have ended by now.
@@ -211,8 +211,8 @@ fn plan_trial(wait: PendingWork, standstill: Duration, stall_timeout: Duration) 
     // in that case, up to about the transfer time on the slowest supported link.
     let transfer = (share.min(standstill) / 2).min(slowest_link_transfer_time(bytes) * 5 / 4);
     ReplicationTrialPlan {
-        bytes,
-        time_limit: (share / SUCCESSOR_SPEED_UP_MIN)
+        payload_bytes: bytes,
+        time_limit: (share / SUCCESSOR_SPEEDUP_FACTOR_MIN)
             .max(transfer)
             .min(stall_timeout * 2 + slowest_link_transfer_time(bytes)),
     }
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_leader_hands_over_only_to_a_voter_that_would_do_better() {
-        let trial = RunReplicationTrial(ReplicationTrialPlan { bytes: 0, time_limit: SECOND });
+        let trial = RunReplicationTrial(ReplicationTrialPlan { payload_bytes: 0, time_limit: SECOND });
         for (situation, waits, results, expected) in [
             ("idle", "0 0 0", "", KeepLeading),
             ("busy", "1 1 1", "", KeepLeading),
@@ -340,7 +340,7 @@ mod tests {
             [(4, 500, (500, 1_000)), (8, 4 << 20, (1 << 20, 500)), (600, 64_000, (64_000, 5_000))]
         {
             let plan = plan_trial(PendingWork { age: SECOND * seconds, bytes }, Duration::ZERO, SECOND * 2);
-            assert_eq!((plan.bytes, plan.time_limit.as_millis()), expected);
+            assert_eq!((plan.payload_bytes, plan.time_limit.as_millis()), expected);
         }
     }
 

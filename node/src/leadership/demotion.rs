@@ -14,11 +14,11 @@ use super::decision::ReplicationTrialPlan;
 use super::{Leadership, trial};
 
 /// The delay before a demoted node first checks whether it has recovered. The delay quadruples with each further
-/// demotion, up to [`RECOVERY_DELAY_MAX`].
-const RECOVERY_DELAY_INITIAL: Duration = Duration::from_secs(5);
-const RECOVERY_DELAY_MAX: Duration = Duration::from_secs(1_280);
+/// demotion, up to [`RECOVERY_CHECK_DELAY_MAX`].
+const RECOVERY_CHECK_DELAY_INITIAL: Duration = Duration::from_secs(5);
+const RECOVERY_CHECK_DELAY_MAX: Duration = Duration::from_secs(1_280);
 /// The interval at which a demoted node repeats a failed recovery check.
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const RECOVERY_CHECK_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The time without a demotion after which the recovery delay is reset.
 const BACKOFF_RESET_PERIOD: Duration = Duration::from_secs(600);
 
@@ -32,10 +32,10 @@ impl Demotion {
         self.0.borrow().is_some()
     }
 
-    pub(super) fn set(&self, leadership: &Leadership, plan: Option<ReplicationTrialPlan>) {
-        let plan = plan.filter(|_| !is_injected(InjectedBug::FailedLeaderReturns));
-        leadership.sequencer.set_last_resort_candidate(plan.is_some());
-        self.0.send_replace(plan);
+    pub(super) fn set_demoted(&self, leadership: &Leadership, recovery_trial: Option<ReplicationTrialPlan>) {
+        let recovery_trial = recovery_trial.filter(|_| !is_injected(InjectedBug::FailedLeaderReturns));
+        leadership.sequencer.set_last_resort_candidate(recovery_trial.is_some());
+        self.0.send_replace(recovery_trial);
     }
 
     pub(crate) fn warning(&self) -> Option<String> {
@@ -50,23 +50,24 @@ impl Demotion {
     /// Checks periodically whether this node has recovered after failing as the leader, and then allows it to lead
     /// again. Never returns.
     pub(super) async fn run_recovery_checks(&self, leadership: &Leadership) {
-        let (mut plans, mut wait, mut recovered_at) = (self.0.subscribe(), RECOVERY_DELAY_INITIAL, Instant::now());
+        let (mut plans, mut wait, mut recovered_at) =
+            (self.0.subscribe(), RECOVERY_CHECK_DELAY_INITIAL, Instant::now());
         while plans.wait_for(Option::is_some).await.is_ok() {
             if recovered_at.elapsed() > BACKOFF_RESET_PERIOD {
-                wait = RECOVERY_DELAY_INITIAL;
+                wait = RECOVERY_CHECK_DELAY_INITIAL;
             }
             sleep(wait).await;
             while self.has_recovered(leadership).await != Some(true) {
-                sleep(RETRY_INTERVAL).await;
+                sleep(RECOVERY_CHECK_RETRY_INTERVAL).await;
             }
-            self.set(leadership, None);
-            (wait, recovered_at) = (RECOVERY_DELAY_MAX.min(wait * 4), Instant::now());
+            self.set_demoted(leadership, None);
+            (wait, recovered_at) = (RECOVERY_CHECK_DELAY_MAX.min(wait * 4), Instant::now());
         }
     }
 
     async fn has_recovered(&self, leadership: &Leadership) -> Option<bool> {
         let plan = (*self.0.borrow())?;
-        let results = trial::run(leadership, plan).await;
+        let results = trial::run_on_all_voters(leadership, plan).await;
         let status = leadership.sequencer.status();
         // Stay demoted until the current leader has committed an entry in its term. Until then, that leader may have
         // the same fault as this node.

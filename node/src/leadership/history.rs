@@ -24,7 +24,8 @@ impl TransferHistory {
     pub(super) fn is_backing_off(&self, node: NodeId, initial: Duration) -> bool {
         let is_recent =
             |(count, at): &(u32, Instant)| at.elapsed() < initial * (1 << BACKOFF_DOUBLINGS_MAX.min(count - 1));
-        self.failures().get(&node).is_some_and(is_recent) && !is_injected(InjectedBug::TransferWithoutBackoff)
+        self.lock_failures_by_node().get(&node).is_some_and(is_recent)
+            && !is_injected(InjectedBug::TransferWithoutBackoff)
     }
 
     /// Records the outcome of each leadership transfer that this node starts or learns of. Never returns.
@@ -34,18 +35,18 @@ impl TransferHistory {
         while targets.changed().await.is_ok() {
             let Some(node) = *targets.borrow_and_update() else { continue };
             // Record the transfer as failed until it succeeds, so that a new leader does not immediately repeat it.
-            let previous_failures = self.failures().get(&node).map_or(0, |(count, _)| *count);
-            self.failures().insert(node, (previous_failures.saturating_add(1), Instant::now()));
+            let previous_failures = self.lock_failures_by_node().get(&node).map_or(0, |(count, _)| *count);
+            self.lock_failures_by_node().insert(node, (previous_failures.saturating_add(1), Instant::now()));
             if timeout(transfer_timeout(leadership), leader_changes.wait_for(|now| now.leader == Some(node)))
                 .await
                 .is_ok()
             {
-                self.failures().remove(&node);
+                self.lock_failures_by_node().remove(&node);
             }
         }
     }
 
-    fn failures(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u32, Instant)>> {
+    fn lock_failures_by_node(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u32, Instant)>> {
         self.0.lock()
     }
 }

@@ -32,7 +32,7 @@ const REPEATED_LEADERSHIP_LOSS_WINDOW: Duration = Duration::from_secs(60);
 type DelayReports = watch::Sender<BTreeMap<NodeId, DelayReport>>;
 
 /// Monitors each term in which this node leads. Returns when the sequencer stops.
-pub(super) async fn run(leadership: &Leadership) {
+pub(super) async fn monitor_leader_progress(leadership: &Leadership) {
     let mut leader_changes = leadership.sequencer.watch_leadership();
     let mut deposed_at = None::<Instant>;
     while let Ok(began) = leader_changes.wait_for(|now| now.role == RaftRole::Leader).await.map(|now| *now) {
@@ -52,9 +52,10 @@ pub(super) async fn run(leadership: &Leadership) {
         if was_deposed
             && deposed_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < REPEATED_LEADERSHIP_LOSS_WINDOW)
         {
-            leadership
-                .demotion
-                .set(leadership, Some(ReplicationTrialPlan { bytes: 0, time_limit: stall_timeout(leadership) * 2 }));
+            leadership.demotion.set_demoted(
+                leadership,
+                Some(ReplicationTrialPlan { payload_bytes: 0, time_limit: stall_timeout(leadership) * 2 }),
+            );
         }
         sleep(SAMPLE_INTERVAL).await;
     }
@@ -66,7 +67,7 @@ async fn step_down_when_stalled(leadership: &Leadership, term: u64, observations
     let mut samples = observations.subscribe();
     while samples.changed().await.is_ok() {
         let LeaderAction::RunReplicationTrial(plan) = decide_leader_action(&samples.borrow()) else { continue };
-        let trial = Some(trial::run(leadership, plan).await);
+        let trial = Some(trial::run_on_all_voters(leadership, plan).await);
         // Wait for fresh samples, because a cluster-wide stall may have ended while the voters exchanged test data.
         sleep(SAMPLE_INTERVAL * 2).await;
         let observed = LeaderObservations { trial_results: trial, ..samples.borrow().clone() };
@@ -77,7 +78,7 @@ async fn step_down_when_stalled(leadership: &Leadership, term: u64, observations
         }
         // Pause before testing the voters again. The pause is shorter for a small test payload, which takes little
         // bandwidth from real replication.
-        sleep(plan.time_limit.min(shared_link_transfer_time(plan.bytes))).await;
+        sleep(plan.time_limit.min(shared_link_transfer_time(plan.payload_bytes))).await;
     }
     std::future::pending().await
 }
@@ -95,7 +96,7 @@ async fn step_down(
         wait.age
     );
     let time_limit = plan.time_limit.max(leadership.sequencer.options().vote_timeout());
-    leadership.demotion.set(leadership, Some(ReplicationTrialPlan { time_limit, ..plan }));
+    leadership.demotion.set_demoted(leadership, Some(ReplicationTrialPlan { time_limit, ..plan }));
     leadership.sequencer.resign(term, successor).await;
 }
 
@@ -163,8 +164,8 @@ async fn publish_observations(
         let report = DelayReport::measure(leadership, status.id);
         // The leader's own traffic indicates congestion only if work is also waiting. Otherwise the leader is merely
         // busy.
-        let is_congested =
-            (report.is_sending && !leader_wait.age.is_zero()) || reports.borrow().values().any(|it| it.is_sending);
+        let is_congested = (report.is_sending_data && !leader_wait.age.is_zero())
+            || reports.borrow().values().any(|it| it.is_sending_data);
         observations.send_replace(LeaderObservations {
             is_congested,
             leader: status.id,

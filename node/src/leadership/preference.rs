@@ -13,15 +13,15 @@ use super::decision::ReplicationTrialPlan;
 use super::successor::{SuccessorFitness, assess_fitness};
 use super::{HandoverReason, Leadership, hand_over, stall_timeout, trial};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of consecutive health checks that a preferred voter must pass before the first leadership transfer to it.
-const CONSECUTIVE_CHECKS_MIN: u32 = 5;
+const CONSECUTIVE_HEALTH_CHECKS_MIN: u32 = 5;
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 /// The time without a leadership transfer after which the required number of health checks is reset.
 const BACKOFF_RESET_PERIOD: Duration = Duration::from_secs(600);
 /// After this number of consecutive slow responses, a preferred voter is probed only once in every
-/// `SLOW_VOTER_BACKOFF_CHECK_COUNT` checks, because each probe writes to its disk.
-const SLOW_VOTER_BACKOFF_CHECK_COUNT: u32 = 20;
+/// `HEALTH_CHECKS_PER_SLOW_VOTER_PROBE` checks, because each probe writes to its disk.
+const HEALTH_CHECKS_PER_SLOW_VOTER_PROBE: u32 = 20;
 /// The size of the test data that a preferred leader must replicate before it takes over, in bytes. It is larger than
 /// any packet, and takes half a second on the slowest supported link.
 const TRIAL_PAYLOAD_BYTES: u32 = 32_000;
@@ -29,7 +29,7 @@ const TRIAL_PAYLOAD_BYTES: u32 = 32_000;
 /// Tracks how many consecutive health checks of each preferred voter had the same result.
 #[derive(Debug, Default)]
 struct PreferredVoterHealth {
-    voters: BTreeMap<NodeId, ConsecutiveCheckCounts>,
+    check_counts_by_voter: BTreeMap<NodeId, ConsecutiveCheckCounts>,
 }
 
 #[derive(Debug, Default)]
@@ -45,11 +45,11 @@ fn update_streak(streak: &mut u32, continues: bool) -> u32 {
 }
 
 /// Hands over leadership whenever a more preferred voter has been healthy for long enough. Never returns.
-pub(super) async fn run(leadership: &Leadership) {
+pub(super) async fn enforce_leader_preference(leadership: &Leadership) {
     let (mut streaks, mut doublings, mut handed_over_at) = (PreferredVoterHealth::default(), 0, Instant::now());
     loop {
         let before = leadership.sequencer.status();
-        sleep(CHECK_INTERVAL).await;
+        sleep(HEALTH_CHECK_INTERVAL).await;
         if handed_over_at.elapsed() > BACKOFF_RESET_PERIOD {
             doublings = 0;
         }
@@ -82,19 +82,19 @@ impl PreferredVoterHealth {
         let required_check_count = if is_injected(InjectedBug::PreferredLeaderReturnsImmediately) {
             1
         } else {
-            CONSECUTIVE_CHECKS_MIN << doublings
+            CONSECUTIVE_HEALTH_CHECKS_MIN << doublings
         };
         for &node in leadership.preferred_leaders.iter().take_while(|node| **node != now.id) {
-            if self.voters.entry(node).or_default().check_voter(leadership, node, committed).await
+            if self.check_counts_by_voter.entry(node).or_default().check_voter(leadership, node, committed).await
                 >= required_check_count
             {
                 if passes_replication_trial(leadership, node).await {
-                    return Some(HandoverReason::Preference(node));
+                    return Some(HandoverReason::PreferredLeader(node));
                 }
                 tracing::warn!(
                     "preferred leader {node} cannot exchange data with a majority: check its firewalls, bandwidth and MTU"
                 );
-                self.voters.remove(&node);
+                self.check_counts_by_voter.remove(&node);
             }
         }
         None
@@ -108,9 +108,9 @@ async fn passes_replication_trial(leadership: &Leadership, node: NodeId) -> bool
     if is_injected(InjectedBug::FailedLeaderReturns) {
         return true;
     }
-    let results = trial::run(
+    let results = trial::run_on_all_voters(
         leadership,
-        ReplicationTrialPlan { bytes: TRIAL_PAYLOAD_BYTES, time_limit: stall_timeout(leadership) },
+        ReplicationTrialPlan { payload_bytes: TRIAL_PAYLOAD_BYTES, time_limit: stall_timeout(leadership) },
     )
     .await;
     !results.0.contains_key(&node)
@@ -120,17 +120,17 @@ async fn passes_replication_trial(leadership: &Leadership, node: NodeId) -> bool
 impl ConsecutiveCheckCounts {
     /// Checks a preferred voter, and returns the number of consecutive checks in which it was healthy and up to date.
     async fn check_voter(&mut self, leadership: &Leadership, node: NodeId, committed: Option<u64>) -> u32 {
-        let is_due = self.slow_count < SLOW_VOTER_BACKOFF_CHECK_COUNT
-            || self.slow_count.is_multiple_of(SLOW_VOTER_BACKOFF_CHECK_COUNT);
+        let is_due = self.slow_count < HEALTH_CHECKS_PER_SLOW_VOTER_PROBE
+            || self.slow_count.is_multiple_of(HEALTH_CHECKS_PER_SLOW_VOTER_PROBE);
         let fitness = if is_due {
-            assess_fitness(leadership, node, HandoverReason::Preference(node)).await
+            assess_fitness(leadership, node, HandoverReason::PreferredLeader(node)).await
         } else {
             SuccessorFitness::Slow
         };
-        if update_streak(&mut self.slow_count, fitness == SuccessorFitness::Slow) == CONSECUTIVE_CHECKS_MIN {
+        if update_streak(&mut self.slow_count, fitness == SuccessorFitness::Slow) == CONSECUTIVE_HEALTH_CHECKS_MIN {
             tracing::warn!("preferred leader {node} is too slow to lead: check its disk, its network and --max-rtt-ms");
         }
-        if update_streak(&mut self.declined_count, fitness == SuccessorFitness::Declining) == 1 {
+        if update_streak(&mut self.declined_count, fitness == SuccessorFitness::DeclinesLeadership) == 1 {
             tracing::warn!(
                 "preferred leader {node} declines to lead: check its health, and that its --preferred-leaders is also {:?}",
                 leadership.preferred_leaders

@@ -38,27 +38,27 @@ pub(super) enum SuccessorFitness {
     /// support offers.
     Slow,
     /// The voter has corrupt data, is demoted, cannot reach a quorum, or has a different list of preferred leaders.
-    Declining,
+    DeclinesLeadership,
     /// The voter does not respond, or has recently failed to take over.
     Unavailable,
 }
 
 /// Chooses the first healthy voter, ordered by preference and then by log length. A leader that must step down falls
 /// back on a less suitable voter.
-pub(super) async fn choose(leadership: &Leadership, reason: HandoverReason) -> Option<NodeId> {
+pub(super) async fn choose_successor(leadership: &Leadership, reason: HandoverReason) -> Option<NodeId> {
     let (status, preferred) = (leadership.sequencer.status(), &leadership.preferred_leaders);
     let mut voters: Vec<NodeId> = status.members.voters.keys().copied().filter(|node| *node != status.id).collect();
     let rank = |node: &NodeId| preferred.iter().position(|listed| listed == node).unwrap_or(usize::MAX);
     voters.sort_by_key(|node| (rank(node), Reverse(status.match_index_by_node.get(node))));
     let worst_acceptable = match reason {
-        HandoverReason::Preference(node) => {
+        HandoverReason::PreferredLeader(node) => {
             voters.retain(|voter| *voter == node);
             None
         }
         HandoverReason::Corruption | HandoverReason::Removal | HandoverReason::Shutdown => Some(SuccessorFitness::Slow),
         // Accept even a voter that declines. Otherwise the leader could not repair itself while all other voters also
         // have corruption.
-        HandoverReason::Repair => Some(SuccessorFitness::Declining),
+        HandoverReason::Repair => Some(SuccessorFitness::DeclinesLeadership),
     };
     let mut assessments: FuturesOrdered<_> =
         voters.iter().map(|node| assess_fitness(leadership, *node, reason)).collect();
@@ -85,7 +85,7 @@ pub(super) async fn assess_fitness(leadership: &Leadership, node: NodeId, reason
     if is_injected(InjectedBug::SuccessorUnchecked) {
         return SuccessorFitness::Healthy { applied: u64::MAX };
     }
-    let backoff = if matches!(reason, HandoverReason::Preference(_)) {
+    let backoff = if matches!(reason, HandoverReason::PreferredLeader(_)) {
         PREFERRED_TRANSFER_BACKOFF
     } else {
         URGENT_TRANSFER_BACKOFF
@@ -123,16 +123,18 @@ async fn offer_leadership(
     // Retry a declined offer without the list of preferred leaders, in case the voter's list differs. The lists must
     // match only for transfers to a preferred leader, which could otherwise loop. Release 0.3.0 always requires a
     // match.
-    if response == Ok(Some(None)) && !matches!(reason, HandoverReason::Preference(_)) {
+    if response == Ok(Some(None)) && !matches!(reason, HandoverReason::PreferredLeader(_)) {
         response = send_offer(&[]).await;
     }
     let committed = status.last_committed.map_or(0, |id| id.index);
     let fitness = match response {
-        Ok(Some(Some(applied))) if committed.saturating_sub(applied) <= sequencer.options().promote_lag_entries_max => {
+        Ok(Some(Some(applied)))
+            if committed.saturating_sub(applied) <= sequencer.options().learner_promotion_lag_entries_max =>
+        {
             SuccessorFitness::Healthy { applied }
         }
         Ok(Some(Some(_)) | None) => SuccessorFitness::Slow,
-        Ok(Some(None)) => SuccessorFitness::Declining,
+        Ok(Some(None)) => SuccessorFitness::DeclinesLeadership,
         Err(CallError::Timeout) => return None,
         Err(_) => return Some(SuccessorFitness::Unavailable),
     };
@@ -149,9 +151,9 @@ pub(crate) async fn respond_to_offer(leadership: &Leadership, preferred_leaders:
         && leadership.head_exchange.last_divergence().is_none() && !leadership.demotion.is_active()
         // Decline only for a sustained connectivity fault, because the last probes may have run before the other nodes
         // started.
-        && (leadership.connectivity.faults().leader.is_none() || leadership.connectivity.can_reach_majority(&leadership.sequencer.status().members));
+        && (leadership.connectivity.faults().leader_connection.is_none() || leadership.connectivity.can_reach_majority(&leadership.sequencer.status().members));
     if accepts {
-        leadership.sequencer.sync_committed_position().await;
+        leadership.sequencer.persist_commit_index().await;
     }
     let status = leadership.sequencer.status();
     LEADERSHIP_OFFER_PREFIX

@@ -20,12 +20,12 @@ use super::decision::{ReplicationTrialPlan, ReplicationTrialResult, ReplicationT
 use crate::message_prefix::MessagePrefix;
 
 /// The prefix of a [`ProgressRequest`] and of its response.
-pub(crate) const PROGRESS_PREFIX: MessagePrefix = MessagePrefix(b"\xffprogress\x01");
+pub(crate) const PROGRESS_REQUEST_PREFIX: MessagePrefix = MessagePrefix(b"\xffprogress\x01");
 /// The message prefix of the test data that voters exchange to measure replication speed.
 pub(crate) const TRIAL_DATA_PREFIX: MessagePrefix = MessagePrefix(b"\xfftrial\xff\x01");
 /// The padding added to the replication test data, to account for the headers and certificates that accompany a real
 /// bundle.
-const OVERHEAD_BYTES: usize = 512;
+const TRIAL_PADDING_BYTES: usize = 512;
 
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
 pub(crate) enum ProgressRequest {
@@ -42,23 +42,28 @@ pub(super) struct DelayReport {
     pub(super) undelivered_bytes: u32,
     pub(super) disconnected_ms: u32,
     /// Whether the voter is sending data at a useful rate.
-    pub(super) is_sending: bool,
+    pub(super) is_sending_data: bool,
 }
 
 impl DelayReport {
     pub(super) fn measure(leadership: &Leadership, leader: NodeId) -> Self {
-        let (time, bytes) = leadership.deliveries.backlog_age_and_bytes();
+        let (time, bytes) = leadership.bundle_deliveries.backlog_age_and_bytes();
         Self {
             undelivered_ms: saturating_millis(time),
             undelivered_bytes: saturating::to_u32(bytes),
             disconnected_ms: saturating_millis(leadership.connectivity.unreachable_duration(leader)),
-            is_sending: leadership.link_activity.is_active(),
+            is_sending_data: leadership.link_activity.is_active(),
         }
     }
 
     pub(super) async fn fetch(leadership: &Leadership, node: NodeId, time_limit: Duration) -> Option<Self> {
-        let request = PROGRESS_PREFIX.encode(&ProgressRequest::ReportDelays { leader: leadership.sequencer.id() });
-        Some(PROGRESS_PREFIX.decode(&call_peer(leadership, node, request, time_limit).await?).unwrap_or_default())
+        let request =
+            PROGRESS_REQUEST_PREFIX.encode(&ProgressRequest::ReportDelays { leader: leadership.sequencer.id() });
+        Some(
+            PROGRESS_REQUEST_PREFIX
+                .decode(&call_peer(leadership, node, request, time_limit).await?)
+                .unwrap_or_default(),
+        )
     }
 }
 
@@ -66,20 +71,22 @@ impl DelayReport {
 pub(crate) async fn respond_to_progress_request(leadership: &Leadership, request: Option<ProgressRequest>) -> Bytes {
     match request {
         Some(ProgressRequest::ReportDelays { leader }) => {
-            PROGRESS_PREFIX.encode(&DelayReport::measure(leadership, leader))
+            PROGRESS_REQUEST_PREFIX.encode(&DelayReport::measure(leadership, leader))
         }
         Some(ProgressRequest::RunReplicationTrial { bytes, time_limit_ms }) => {
-            let plan = ReplicationTrialPlan { bytes, time_limit: Duration::from_millis(time_limit_ms.into()) };
-            PROGRESS_PREFIX.encode(&run_local_trial(leadership, plan).await)
+            let plan =
+                ReplicationTrialPlan { payload_bytes: bytes, time_limit: Duration::from_millis(time_limit_ms.into()) };
+            PROGRESS_REQUEST_PREFIX.encode(&run_local_trial(leadership, plan).await)
         }
         None => Bytes::new(),
     }
 }
 
 /// Makes all responsive voters replicate test data to each other concurrently, and collects their results.
-pub(super) async fn run(leadership: &Leadership, plan: ReplicationTrialPlan) -> ReplicationTrialResults {
+pub(super) async fn run_on_all_voters(leadership: &Leadership, plan: ReplicationTrialPlan) -> ReplicationTrialResults {
     let (sequencer, time_limit_ms) = (&leadership.sequencer, saturating_millis(plan.time_limit));
-    let request = PROGRESS_PREFIX.encode(&ProgressRequest::RunReplicationTrial { bytes: plan.bytes, time_limit_ms });
+    let request = PROGRESS_REQUEST_PREFIX
+        .encode(&ProgressRequest::RunReplicationTrial { bytes: plan.payload_bytes, time_limit_ms });
     // Allow extra time for collecting the results, because this node's own links may be slow.
     let time_limit = plan.time_limit * 3 + sequencer.options().vote_timeout();
     let request_result = async |node: NodeId| {
@@ -87,7 +94,7 @@ pub(super) async fn run(leadership: &Leadership, plan: ReplicationTrialPlan) -> 
             return Some((node, run_local_trial(leadership, plan).await));
         }
         let response = call_peer(leadership, node, request.clone(), time_limit).await?;
-        Some((node, PROGRESS_PREFIX.decode(&response)?))
+        Some((node, PROGRESS_REQUEST_PREFIX.decode(&response)?))
     };
     let members = sequencer.status().members;
     let responsive_voters = members.voters.keys().copied().filter(|node| !sequencer.is_unresponsive(*node));
@@ -96,11 +103,14 @@ pub(super) async fn run(leadership: &Leadership, plan: ReplicationTrialPlan) -> 
 
 async fn run_local_trial(leadership: &Leadership, plan: ReplicationTrialPlan) -> ReplicationTrialResult {
     let mut data = TRIAL_DATA_PREFIX.0.to_vec();
-    data.resize(usize::try_from(plan.bytes.min(TRIAL_BYTES_MAX)).unwrap_or_default() + OVERHEAD_BYTES, 0);
+    data.resize(
+        usize::try_from(plan.payload_bytes.min(TRIAL_BYTES_MAX)).unwrap_or_default() + TRIAL_PADDING_BYTES,
+        0,
+    );
     let data = Bytes::from(data);
     let store = async |node: NodeId| {
         if node == leadership.sequencer.id() {
-            return timeout(plan.time_limit, leadership.sequencer.sync_committed_position()).await.ok().map(|()| node);
+            return timeout(plan.time_limit, leadership.sequencer.persist_commit_index()).await.ok().map(|()| node);
         }
         let send = |request| call_peer(leadership, node, request, plan.time_limit);
         // Also send an empty request, to test the separate connection that carries heartbeats.

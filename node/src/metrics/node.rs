@@ -24,15 +24,15 @@ use crate::replica::{DiskUsage, Replica};
 /// A node's metric values, read for one scrape.
 #[derive(Debug)]
 pub(super) struct NodeMetrics {
-    node: u64,
+    node_id: u64,
     health: Health,
     incomplete_message_bytes: u64,
     /// The units of work waiting in the fair queue, and the number of submissions refused because no permits were
     /// available.
-    fair_queue_counts: (u64, u64),
+    fair_queue_depth_and_refusals: (u64, u64),
     rate_limit_metrics: RateLimitMetrics,
     integrity: wire::IntegrityStatus,
-    backup_complete_until: Duration,
+    reported_backup_timestamp: Duration,
     replica_metrics: Option<ReplicaMetrics>,
 }
 
@@ -45,7 +45,7 @@ struct ReplicaMetrics {
     gateway: GatewayMetrics,
     validator_pool: PoolMetrics,
     validators: Vec<ValidatorStatus>,
-    required_certificates: u64,
+    required_certificate_count: u64,
     governance: GovernanceStatus,
     head: Head,
     head_signature_count: u64,
@@ -54,9 +54,9 @@ struct ReplicaMetrics {
     earliest_batch: u64,
     log: LogMetrics,
     overlay: OverlayMetrics,
-    history_filter_size: (usize, usize),
+    history_filter_bytes_and_percent_built: (usize, usize),
     disk: Option<DiskUsage>,
-    proofs: ProofProgress,
+    proof_progress: ProofProgress,
     oldest_unattested_age: Duration,
     earliest_evidence_batch: u64,
     pruning_deferred_batch_count: u64,
@@ -71,13 +71,13 @@ impl NodeMetrics {
             Err(_starting) => None,
         };
         Self {
-            node: api.info().node,
+            node_id: api.info().node,
             health: api.health(),
             incomplete_message_bytes: to_metric_value(api.message_limits().buffered_bytes()),
-            fair_queue_counts: api.fair_queue_metrics(),
+            fair_queue_depth_and_refusals: api.fair_queue_backlog_and_refusal_count(),
             rate_limit_metrics: api.rate_limit_metrics(),
             integrity: api.integrity_tracker().map(IntegrityTracker::status).unwrap_or_default(),
-            backup_complete_until: Duration::from_millis(
+            reported_backup_timestamp: Duration::from_millis(
                 api.backup_report().map_or(0, |report| report.complete_until_ms),
             ),
             replica_metrics,
@@ -95,7 +95,7 @@ impl ReplicaMetrics {
             gateway: replica.gateway().metrics(),
             validator_pool: replica.validator_pool().metrics(),
             validators: replica.validator_pool().status(),
-            required_certificates: u64::from(state.configuration().validators.required),
+            required_certificate_count: u64::from(state.configuration().validators.required),
             governance: state.governance_status([]),
             head: state.head(),
             clock_deviation: Duration::from_millis(replica.clocks().offset_from_median_ms().unsigned_abs()),
@@ -104,9 +104,9 @@ impl ReplicaMetrics {
             earliest_batch: state.earliest_batch(),
             log: replica.log_stats(),
             overlay: state.overlay_metrics(),
-            history_filter_size: state.filter_bytes_and_percent_built(),
+            history_filter_bytes_and_percent_built: state.bloom_filter_bytes_and_percent_built(),
             disk: replica.disk_usage().await.ok(),
-            proofs: state.proof_status(),
+            proof_progress: state.proof_status(),
             oldest_unattested_age: api
                 .oldest_pending_batch(BatchConsumer::Provers)
                 .map(|(_, age)| age)
@@ -126,19 +126,19 @@ impl ReplicaMetrics {
 
 impl Metrics for NodeMetrics {
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        writer.gauge("node", "This node's id", self.node)?;
+        writer.gauge("node", "This node's id", self.node_id)?;
         writer.gauge("ready", "1 if the node is ready for clients", u64::from(self.health == Health::Ready))?;
         writer.bytes_gauge(
             "intake",
             "Bytes of client requests that are still being received",
             self.incomplete_message_bytes,
         )?;
-        let (waiting, refused) = self.fair_queue_counts;
+        let (waiting, refused) = self.fair_queue_depth_and_refusals;
         let help = "Work waiting for admission at the gateway, in units of one transaction or 4 KiB";
         writer.gauge("admission_waiting_pieces", help, waiting)?;
         writer.counter("admission_refused", "Submissions refused because they were not admitted in time", refused)?;
         let help = "Unix time up to which a backup process has reported a complete backup; 0 if none has since the node started";
-        writer.seconds_gauge("backup_reported_timestamp", help, self.backup_complete_until)?;
+        writer.seconds_gauge("backup_reported_timestamp", help, self.reported_backup_timestamp)?;
         self.write_rate_limit_metrics(writer)?;
         self.write_integrity_metrics(writer)?;
         let help = "Client requests refused because they were for another ledger or incarnation";
@@ -212,7 +212,7 @@ impl ReplicaMetrics {
     }
 
     fn write_stage_metrics(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        let stages = &self.replica.gateway().transaction_metrics().stages;
+        let stages = &self.replica.gateway().transaction_metrics().stage_durations;
         let times: Vec<(Labels<'_>, Distribution)> =
             labelled_series("stage", stages.by_label(), |times| times.distribution());
         let help = "Time in each stage: admission per scheduling turn, queueing and response per submission, other stages per \
@@ -349,14 +349,24 @@ impl ReplicaMetrics {
     }
 
     fn write_storage_metrics(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        let LogMetrics { batch_count: batches, sync_count: syncs, entry_count: entries, payload_bytes, write_times } =
-            self.log;
+        let LogMetrics {
+            batch_count: batches,
+            sync_count: syncs,
+            entry_count: entries,
+            payload_bytes,
+            write_durations: write_times,
+        } = self.log;
         writer.counter("log_batches", "Groups of entries and metadata written to the log", batches)?;
         writer.counter("log_syncs", "Log syncs", syncs)?;
         writer.counter("log_entries", "Entries written to the log", entries)?;
         writer.bytes_counter("log_written", "Bytes of entries and metadata written to the log", payload_bytes)?;
         writer.histogram("log_sync", "Time to write to the log, including the sync", &write_times)?;
-        let OverlayMetrics { row_count: rows, bytes, memory_percent, flush_times } = self.overlay;
+        let OverlayMetrics {
+            row_count: rows,
+            bytes,
+            percent_of_flush_threshold: memory_percent,
+            flush_durations: flush_times,
+        } = self.overlay;
         writer.gauge("overlay_rows", "Rows changed in memory since the last flush began", to_metric_value(rows))?;
         writer.bytes_gauge(
             "overlay",
@@ -366,7 +376,7 @@ impl ReplicaMetrics {
         let ratio = |percent: usize| f64::from(saturating::to_u32(percent)) / 100.0;
         let help = "Unflushed changes relative to the flush threshold; at 2.2 the node stops applying entries";
         writer.ratio_gauge("overlay_fill", help, ratio(memory_percent))?;
-        let (filter_bytes, built_percent) = self.history_filter_size;
+        let (filter_bytes, built_percent) = self.history_filter_bytes_and_percent_built;
         writer.bytes_gauge("history_filter", "Memory used by the history filter", to_metric_value(filter_bytes))?;
         let help = "Share of the history filter that is built; lookups in the rest read the tables";
         writer.ratio_gauge("history_filter_built", help, ratio(built_percent))?;
@@ -387,7 +397,7 @@ impl ReplicaMetrics {
 
     fn write_gateway_metrics(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let (gateway, queued) = (&self.gateway, self.replica.gateway());
-        let transactions = to_metric_value(queued.queued_transactions());
+        let transactions = to_metric_value(queued.queued_transaction_count());
         writer.gauge("gateway_queued_transactions", "Admitted transactions awaiting an outcome", transactions)?;
         writer.bytes_gauge(
             "gateway_queued",
@@ -409,7 +419,7 @@ impl ReplicaMetrics {
             "Writes and linearizable reads that this node sent to the leader through another node",
             self.replica.connectivity().relayed_call_count(),
         )?;
-        writer.counter("gateway_admitted", "Transactions admitted", gateway.admitted_count)?;
+        writer.counter("gateway_admitted", "Transactions admitted", gateway.admitted_transaction_count)?;
         writer.counter(
             "gateway_overloaded",
             "Transactions refused because the queue was full",
@@ -424,12 +434,12 @@ impl ReplicaMetrics {
         writer.counter(
             "gateway_certified_again",
             "Bundles certified again because the validator set changed",
-            gateway.recertified_count,
+            gateway.recertified_bundle_count,
         )?;
         let responses = [
-            ("outcome", gateway.completed_count),
-            ("rejected", gateway.rejected_count),
-            ("unauthorised", gateway.unauthorised_count),
+            ("outcome", gateway.completed_transaction_count),
+            ("rejected", gateway.rejected_transaction_count),
+            ("unauthorised", gateway.unauthorised_transaction_count),
             ("unknown", gateway.unknown_outcome_count),
         ];
         let responses = responses.map(|(response, value)| (vec![("answer", response.to_owned())], value));
@@ -451,17 +461,17 @@ impl ReplicaMetrics {
         writer.counter(
             "pool_fallback_bundles",
             "Bundles that this node validated itself because too few validators were usable",
-            pool.fallback_bundle_count,
+            pool.local_fallback_bundle_count,
         )?;
         writer.counter(
             "pool_standby_bundles",
             "Bundles that other nodes validated because too few validators were usable",
-            pool.standby_bundle_count,
+            pool.standby_certified_bundle_count,
         )?;
         writer.counter(
             "pool_hedges",
             "Bundles sent to an additional validator because another was slow",
-            pool.hedge_count,
+            pool.hedged_request_count,
         )?;
         writer.counter("pool_failures", "Failed calls to validators", pool.failure_count)?;
         writer.counter("pool_refusals", "Calls refused by overloaded validators", pool.refusal_count)?;
@@ -474,12 +484,12 @@ impl ReplicaMetrics {
     }
 
     fn write_proof_metrics(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        let proofs = &self.proofs;
+        let proofs = &self.proof_progress;
         writer.gauge("attestations", "Attestations in the ledger", proofs.attestation_count)?;
         writer.gauge(
             "attested_batch",
             "Last batch up to which enough provers have proved every batch",
-            proofs.attested_batch,
+            proofs.attested_through_batch,
         )?;
         writer.gauge(
             "provers_required",
@@ -523,7 +533,7 @@ impl ReplicaMetrics {
         let series = |value: fn(&ValidatorStatus) -> u64| {
             self.validators.iter().map(|validator| (labels(validator), value(validator))).collect::<Vec<_>>()
         };
-        writer.gauge("validators_required", "Certificates that each bundle needs", self.required_certificates)?;
+        writer.gauge("validators_required", "Certificates that each bundle needs", self.required_certificate_count)?;
         let states: Vec<_> = self.validators.iter().map(state).collect();
         writer.gauges("validator_state", "1 for each validator's current state", &states)?;
         let latency = |validator: &ValidatorStatus| Some((labels(validator), validator.latency_p95?));
@@ -533,12 +543,12 @@ impl ReplicaMetrics {
         writer.gauges(
             "validator_in_flight",
             "Bundles that each validator is checking now",
-            &series(|validator| to_metric_value(validator.in_flight_count)),
+            &series(|validator| to_metric_value(validator.in_flight_bundle_count)),
         )?;
         writer.counters(
             "validator_served",
             "Bundles that each validator responded to",
-            &series(|validator| validator.certified_count),
+            &series(|validator| validator.certified_bundle_count),
         )?;
         writer.counters(
             "validator_failed",

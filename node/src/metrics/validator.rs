@@ -18,7 +18,7 @@ impl Metrics for ValidatorMetrics {
             certified_bundle_count: bundles,
             transaction_count: transactions,
             rejected_transaction_count: rejected,
-            in_flight_count: busy,
+            in_flight_bundle_count: busy,
             refusal_count: refused,
             malformed_request_count: malformed,
         } = self.counters;

@@ -76,8 +76,8 @@ type ConnectAttempt = Shared<BoxFuture<'static, Result<OpenConnection, String>>>
 #[derive(Debug, Clone, Default)]
 pub struct Channels {
     identity: Option<Identity>,
-    attempts: Arc<Mutex<ConnectAttempts>>,
-    pub(crate) activity: LinkActivity,
+    connect_attempts: Arc<Mutex<ConnectAttempts>>,
+    pub(crate) link_activity: LinkActivity,
 }
 
 #[derive(Debug, Default)]
@@ -156,7 +156,7 @@ impl Channels {
     }
 
     fn get_or_start_attempt(&self, target: &ConnectionKey) -> (u64, ConnectAttempt) {
-        let mut attempts = self.attempts.lock();
+        let mut attempts = self.connect_attempts.lock();
         let is_outdated = |attempt: &ConnectAttempt| matches!(attempt.peek(), Some(Ok((_, dialler, _))) if dialler.is_address_outdated());
         if let Some(attempt) = attempts.by_target.get(target).filter(|(_, attempt)| !is_outdated(attempt)) {
             return attempt.clone();
@@ -168,7 +168,7 @@ impl Channels {
     }
 
     fn remove_attempt(&self, target: &ConnectionKey, number: u64) {
-        let mut attempts = self.attempts.lock();
+        let mut attempts = self.connect_attempts.lock();
         if attempts.by_target.get(target).is_some_and(|(current, _)| *current == number) {
             attempts.by_target.remove(target);
         }
@@ -185,8 +185,8 @@ fn wrong_role_error(address: &Address, expected: ExpectedRole, found: Option<Rol
 }
 
 async fn connect(identity: Option<Identity>, (address, node, class): ConnectionKey) -> Result<OpenConnection, String> {
-    let expectation = move || node.map_or(ExpectedServerRole::ClusterServer, ExpectedServerRole::Node);
-    let connector = identity.map(|identity| Connector::within_cluster(identity, expectation));
+    let expectation = move || node.map_or(ExpectedServerRole::AnyClusterServer, ExpectedServerRole::Node);
+    let connector = identity.map(|identity| Connector::for_intra_cluster_traffic(identity, expectation));
     let endpoint = endpoint(&address, connector.is_some(), class)?;
     let dialler = Dialler::new(address.as_str(), connector, CONNECT_TIMEOUT);
     // Apply an outer timeout, because the dialler would otherwise wait for the first DNS lookup of the host. The lookup

@@ -38,7 +38,7 @@ const CALLER_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(4);
 /// The minimum number of reported bytes that counts as progress. Fewer bytes may be only HTTP/2 control frames.
 const PROGRESS_BYTES_MIN: u64 = 256;
 /// The longest time that a link counts as active after a fast transfer, which is enough to cover a retransmission.
-const ACTIVE_PERIOD_MAX: Duration = Duration::from_millis(1_600);
+const LINK_ACTIVE_PERIOD_MAX: Duration = Duration::from_millis(1_600);
 
 /// Tracks whether a node's outgoing connections are transferring data at a useful rate. Clones share the state.
 #[derive(Debug, Clone, Default)]
@@ -47,9 +47,10 @@ pub struct LinkActivity(Arc<Mutex<Option<Instant>>>);
 impl LinkActivity {
     /// Records that a connection has carried `bytes`, and marks the link as active for their transfer time at the
     /// slowest supported rate. Occasional small messages are therefore not mistaken for a transfer.
-    pub fn record(&self, bytes: u64) {
+    pub fn record_transferred_bytes(&self, bytes: u64) {
         let (mut until, now) = (self.0.lock(), Instant::now());
-        *until = Some((until.unwrap_or(now).max(now) + shared_link_transfer_time(bytes)).min(now + ACTIVE_PERIOD_MAX));
+        *until =
+            Some((until.unwrap_or(now).max(now) + shared_link_transfer_time(bytes)).min(now + LINK_ACTIVE_PERIOD_MAX));
     }
 
     pub(crate) fn is_active(&self) -> bool {
@@ -63,7 +64,7 @@ pub struct TransferProgress(Arc<Mutex<Option<Instant>>>);
 
 impl TransferProgress {
     /// Records that the transfer has just made progress.
-    pub fn record(&self) {
+    pub fn record_progress(&self) {
         if !is_injected(InjectedBug::TimeoutIgnoresProgress) {
             *self.0.lock() = Some(Instant::now());
         }
@@ -106,7 +107,7 @@ pub(super) async fn watch_progress_reports(
     if let Ok(mut reports) = InternalClient::new(channel).progress(requests).await {
         while let Ok(Some(report)) = reports.get_mut().message().await {
             if report.bytes >= PROGRESS_BYTES_MIN {
-                activity.record(report.bytes);
+                activity.record_transferred_bytes(report.bytes);
                 on_progress();
             }
         }
@@ -115,7 +116,7 @@ pub(super) async fn watch_progress_reports(
 }
 
 /// Returns a stream of progress reports, which ends when the caller closes its request stream.
-pub(super) fn report_stream(
+pub(super) fn stream_progress_reports(
     caller: Caller,
     mut requests: Streaming<ConnectionProgress>,
 ) -> BoxStream<'static, Result<ConnectionProgress, Status>> {

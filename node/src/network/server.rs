@@ -103,7 +103,7 @@ impl Internal for InternalServer {
         authorise(request_peer(request.extensions()), Method::Status, &[]).map_err(refusal_status)?;
         let caller = request.extensions().get::<Caller>().cloned();
         let caller = caller.ok_or_else(|| Status::unimplemented("this listener does not count bytes"))?;
-        Ok(Response::new(progress::report_stream(caller, request.into_inner())))
+        Ok(Response::new(progress::stream_progress_reports(caller, request.into_inner())))
     }
 }
 

@@ -75,7 +75,7 @@ impl GrpcTransport {
                 .await
                 .map_err(|_elapsed| CallError::Timeout)
         } else if is_large {
-            let call = Box::pin(call_with_progress(&connection, self.channels.activity.clone(), request));
+            let call = Box::pin(call_with_progress(&connection, self.channels.link_activity.clone(), request));
             connection.progress.wait_with_idle_timeout(began, time_limit, call).await
         } else {
             connection
@@ -101,12 +101,13 @@ impl GrpcTransport {
         let connection = self.channels.get_or_connect(&to, role, TrafficClass::Replication).await?;
         let (user, wire) = duplex(STREAM_BUFFER_MESSAGES);
         let (progress, notices) = (connection.progress.clone(), wire.incoming.clone());
-        let reports = watch_progress_reports(connection.channel.clone(), self.channels.activity.clone(), move || {
-            progress.record();
-            // An empty message notifies the stream's consumer of progress. If the channel is full, the queued messages
-            // have the same effect.
-            drop(notices.try_send(Ok(Bytes::new())));
-        });
+        let reports =
+            watch_progress_reports(connection.channel.clone(), self.channels.link_activity.clone(), move || {
+                progress.record_progress();
+                // An empty message notifies the stream's consumer of progress. If the channel is full, the queued messages
+                // have the same effect.
+                drop(notices.try_send(Ok(Bytes::new())));
+            });
         drop(seams::tasks::spawn(async move {
             tokio::select! {
                 biased;
@@ -176,7 +177,7 @@ async fn call_with_progress(
     let progress = connection.progress.clone();
     let observe = move |body: Body| {
         Body::new(body.map_frame(move |frame| {
-            progress.record();
+            progress.record_progress();
             frame
         }))
     };
@@ -185,7 +186,7 @@ async fn call_with_progress(
     );
     tokio::select! {
         biased;
-        never = watch_progress_reports(connection.channel.clone(), activity, || connection.progress.record()) => match never {},
+        never = watch_progress_reports(connection.channel.clone(), activity, || connection.progress.record_progress()) => match never {},
         response = client.call(request) => response,
     }
 }

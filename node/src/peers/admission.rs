@@ -25,13 +25,13 @@ impl Peers {
             // A sender with neither an incarnation nor a registered key cannot be identified. It may be a founding
             // member that has not learned the incarnation yet, or an unknown peer that is forming its own cluster.
             let is_anonymous =
-                request.incarnation.is_none() && !self.applied_cluster().keys.contains_key(&request.from);
+                request.incarnation.is_none() && !self.applied_cluster().keys_by_node.contains_key(&request.from);
             let may_ask = request.is_empty_node && method == Method::Status;
             if is_anonymous && !may_ask && self.incarnation_from_state(&state).is_some() {
                 return Err(PeerRefusal::SenderUnconfirmed);
             }
             let is_forming = request.incarnation.is_none() && request.to_key.is_none();
-            self.check_empty_log_vote(method, Some(request.from).filter(|_| is_forming))?;
+            self.refuse_vote_if_log_empty(method, Some(request.from).filter(|_| is_forming))?;
             self.enforce_first_election_delay(&mut state, method, request.from)
         });
         if admission.is_ok() {
@@ -41,7 +41,7 @@ impl Peers {
         let refusal = admission.err();
         let mut response = Envelope { refusal, ..self.build_envelope(&state, request.from) };
         if let Some(PeerRefusal::Excluded(exclusion) | PeerRefusal::SenderRestarted(exclusion)) = refusal {
-            response.excluded_process = Some((request.disk_lineage.current_start.nonce, exclusion));
+            response.excluded_process_nonce_and_reason = Some((request.disk_lineage.current_start.nonce, exclusion));
         }
         // Do not count or log refusals of the probes that this process sends to its own addresses.
         if let Some(refusal) =
@@ -54,7 +54,7 @@ impl Peers {
 
     /// Asserts the invariants of every request that reaches Raft.
     fn assert_admissible(&self, state: &PeersState, request: &Envelope) {
-        assert!(state.record.exclusion.is_none(), "an excluded node admits nothing");
+        assert!(state.node_record.exclusion.is_none(), "an excluded node admits nothing");
         assert!(
             request.cluster == self.0.dependencies.identity.cluster || is_injected(InjectedBug::ClusterUnchecked),
             "no request of another ledger is admitted"
@@ -88,7 +88,7 @@ impl Peers {
             // Refuse a removed node. After a restore, this includes every node of the old cluster.
             Err(PeerRefusal::Excluded(Exclusion::Removed))
         } else {
-            self.check_empty_log_vote(method, sender)
+            self.refuse_vote_if_log_empty(method, sender)
         };
         let admission = admission
             .and_then(|()| sender.map_or(Ok(()), |it| self.enforce_first_election_delay(&mut state, method, it)));
@@ -112,7 +112,7 @@ impl Peers {
 
     /// Refuses a vote request while this node's log is empty, unless the cluster is being formed. Such a vote could
     /// elect a node that is missing committed entries. `founder` is the sender, if it may be forming a cluster.
-    fn check_empty_log_vote(&self, method: Method, founder: Option<NodeId>) -> Result<(), PeerRefusal> {
+    fn refuse_vote_if_log_empty(&self, method: Method, founder: Option<NodeId>) -> Result<(), PeerRefusal> {
         if method != Method::RaftVote
             || self.status().last_log_index.is_some()
             || is_injected(InjectedBug::EmptyNodeVotes)
@@ -125,7 +125,7 @@ impl Peers {
             configured_members.is_empty()
                 || (configured_members.contains_key(&founder) && configured_members.contains_key(&self.id()))
         };
-        if founder.is_some_and(are_listed) { Ok(()) } else { Err(PeerRefusal::EmptyLog) }
+        if founder.is_some_and(are_listed) { Ok(()) } else { Err(PeerRefusal::CannotVoteWithEmptyLog) }
     }
 
     /// Runs the checks common to requests and responses. For a response, `callee` is the node and address to which the
@@ -146,10 +146,10 @@ impl Peers {
             // Record the sender's address even from a misaddressed message, so that members that have swapped addresses
             // can find each other.
             let is_of_this_cluster = has_same_incarnation
-                || applied.keys.get(&envelope.from).map(Fingerprint::from) == Some(envelope.from_key);
+                || applied.keys_by_node.get(&envelope.from).map(Fingerprint::from) == Some(envelope.from_key);
             if matches!(refusal, PeerRefusal::WrongNode { .. }) && is_of_this_cluster {
                 let peer = state.peers.entry(envelope.from).or_default();
-                peer.address_hints.insert(envelope.from, Address::new(&envelope.address));
+                peer.address_hints_by_reporter.insert(envelope.from, Address::new(&envelope.address));
             }
             return Err(refusal);
         }
@@ -157,24 +157,24 @@ impl Peers {
             return Err(PeerRefusal::Excluded(Exclusion::Removed));
         }
         let peer = state.peers.entry(envelope.from).or_default();
-        self.check_disk(peer, &applied, envelope)?;
+        self.check_sender_disk_lineage(peer, &applied, envelope)?;
         peer.is_older_binary = false;
         let is_confirmed = self.confirm_sender_process(peer, &applied, envelope, callee.map(|(_, address)| address))?;
         // Check that the sender knows this node's incarnation or key, because a cluster that is still forming may
         // mistake a node of another cluster with the same name for its own member.
         let knows_this_node =
-            has_same_incarnation || envelope.to_key == Some(Fingerprint::from(&self.0.dependencies.key));
+            has_same_incarnation || envelope.to_key == Some(Fingerprint::from(&self.0.dependencies.public_key));
         // A node with an empty log adopts the sender's incarnation only if the sender made the call or knows this
         // node's key. A response alone does not show that this node belongs to the sender's cluster.
-        let is_in_senders_cluster = || match self.log_end() {
+        let is_in_senders_cluster = || match self.log_end_index() {
             0 => knows_this_node || callee.is_none(),
             _ => self.is_from_same_cluster(state, envelope),
         };
-        if state.record.incarnation.is_none() && envelope.incarnation.is_some() && is_in_senders_cluster() {
-            state.record.incarnation = applied.incarnation().or(envelope.incarnation);
-            self.save_record(&state.record);
+        if state.node_record.incarnation.is_none() && envelope.incarnation.is_some() && is_in_senders_cluster() {
+            state.node_record.incarnation = applied.incarnation().or(envelope.incarnation);
+            self.save_node_record(&state.node_record);
         }
-        match envelope.excluded_process {
+        match envelope.excluded_process_nonce_and_reason {
             Some((nonce, claim))
                 if is_confirmed && knows_this_node && nonce == self.0.disk_lineage.current_start.nonce =>
             {
@@ -191,7 +191,8 @@ impl Peers {
             Some((local, other)) => local == other,
             None => {
                 self.other_voters().contains(&envelope.from)
-                    && self.applied_cluster().keys.get(&envelope.from).map(Fingerprint::from) == Some(envelope.from_key)
+                    && self.applied_cluster().keys_by_node.get(&envelope.from).map(Fingerprint::from)
+                        == Some(envelope.from_key)
             }
         }
     }
@@ -208,7 +209,14 @@ impl Peers {
             self.exclude_self(state, claim);
             return Err(PeerRefusal::ReceiverStopped);
         }
-        if state.peers.entry(envelope.from).or_default().exclusion_claim.replace((claim, Instant::now())).is_none() {
+        if state
+            .peers
+            .entry(envelope.from)
+            .or_default()
+            .unconfirmed_exclusion_claim
+            .replace((claim, Instant::now()))
+            .is_none()
+        {
             tracing::warn!("{}", claim.unconfirmed_claim_warning(envelope.from, self.id()));
         }
         if shares_history {
@@ -235,14 +243,14 @@ impl Peers {
         let is_other_key = |known: Option<Fingerprint>, key| {
             incarnations.is_none() && known.is_some_and(|known| known != key) && checks_cluster
         };
-        if is_other_key(applied.keys.get(&envelope.from).map(Fingerprint::from), envelope.from_key) {
+        if is_other_key(applied.keys_by_node.get(&envelope.from).map(Fingerprint::from), envelope.from_key) {
             return Err(PeerRefusal::KeyMismatch);
         }
         let (expected, found) = callee.map_or((envelope.to, self.id()), |callee| (callee, envelope.from));
         if (expected != found || envelope.to != self.id()) && !is_injected(InjectedBug::AddresseeUnchecked) {
             return Err(PeerRefusal::WrongNode { expected, found });
         }
-        if is_other_key(envelope.to_key, Fingerprint::from(&self.0.dependencies.key)) {
+        if is_other_key(envelope.to_key, Fingerprint::from(&self.0.dependencies.public_key)) {
             return Err(PeerRefusal::KeyMismatch);
         }
         Ok(())
@@ -250,14 +258,16 @@ impl Peers {
 
     /// Checks that the sender's disk was not rolled back or cloned, using the replicated disk registry and any newer
     /// state that this process has observed.
-    fn check_disk(
+    fn check_sender_disk_lineage(
         &self,
         peer: &mut PeerState,
         applied: &AppliedCluster,
         envelope: &Envelope,
     ) -> Result<(), PeerRefusal> {
         let disk = &envelope.disk_lineage;
-        if let Some((_, exclusion)) = peer.excluded_process.filter(|(nonce, _)| *nonce == disk.current_start.nonce) {
+        if let Some((_, exclusion)) =
+            peer.excluded_process_nonce_and_reason.filter(|(nonce, _)| *nonce == disk.current_start.nonce)
+        {
             return Err(PeerRefusal::Excluded(exclusion));
         }
         let registered_disk = applied.registered_disk(envelope.from);
@@ -265,25 +275,27 @@ impl Peers {
         let is_overruled = |observed_disk: &DiskRecord| {
             registered_disk.is_some_and(|it| {
                 it.latest_start != observed_disk.latest_start
-                    && it.latest_start.number >= observed_disk.latest_start.number
+                    && it.latest_start.start_count >= observed_disk.latest_start.start_count
             })
         };
-        let observed_disk = peer.accepted_disk.as_ref().and_then(|(observed_disk, log_end)| {
+        let observed_disk = peer.accepted_disk_and_log_end.as_ref().and_then(|(observed_disk, log_end)| {
             let unrecorded_end = if observed_disk.current_start == disk.current_start {
                 0
             } else {
                 acknowledged_log_end(&self.status(), envelope)
             };
-            let record =
-                DiskRecord { latest_start: observed_disk.current_start, log_end: unrecorded_end.max(*log_end) };
+            let record = DiskRecord {
+                latest_start: observed_disk.current_start,
+                acknowledged_log_end_index: unrecorded_end.max(*log_end),
+            };
             // Detect whether the peer's previous process ran on an outdated clone of the sender's disk. In that case,
             // refuse the sender only if the clone has exchanged votes or entries with this process.
             let was_stale = matches!(record.check_not_rolled_back(disk), Err(StaleDisk::MissingProcessStart(_)))
-                && observed_disk.log_end < disk.log_end
+                && observed_disk.log_end_index < disk.log_end_index
                 && !observed_disk.earlier_starts.contains(&disk.current_start)
                 && !is_injected(InjectedBug::OriginalDiskRejected);
             if was_stale {
-                Some(DiskRecord { latest_start: peer.last_raft_participant?, ..record })
+                Some(DiskRecord { latest_start: peer.last_raft_process_start?, ..record })
             } else {
                 Some(record)
             }
@@ -304,14 +316,14 @@ impl Peers {
         responding_address: Option<&Address>,
     ) -> Result<bool, PeerRefusal> {
         let (node, start) = (envelope.from, envelope.disk_lineage.current_start);
-        let is_seen = peer.accepted_disk.as_ref().is_some_and(|(seen, _)| seen.current_start == start);
+        let is_seen = peer.accepted_disk_and_log_end.as_ref().is_some_and(|(seen, _)| seen.current_start == start);
         if is_seen && responding_address.is_none() && peer.responding_address.is_some() {
             return Ok(true);
         }
         // If the sender is not a known member, only record its address. Probes cover only members, and the sender may
         // belong to another cluster if this node has not joined one yet.
         if self.membership_address(node).is_none() {
-            peer.address_hints.insert(node, Address::new(&envelope.address));
+            peer.address_hints_by_reporter.insert(node, Address::new(&envelope.address));
             return Ok(true);
         }
         let is_accepted = is_seen
@@ -319,9 +331,11 @@ impl Peers {
             || applied.registered_process_start(node) == Some(start)
             || is_injected(InjectedBug::DuplicateProcessAccepted);
         if is_accepted && !is_seen {
-            let log_end =
-                peer.accepted_disk.as_ref().map_or(0, |(_, log_end)| envelope.disk_lineage.log_end.min(*log_end));
-            (peer.accepted_disk, peer.responding_address, peer.excluded_process) =
+            let log_end = peer
+                .accepted_disk_and_log_end
+                .as_ref()
+                .map_or(0, |(_, log_end)| envelope.disk_lineage.log_end_index.min(*log_end));
+            (peer.accepted_disk_and_log_end, peer.responding_address, peer.excluded_process_nonce_and_reason) =
                 (Some((envelope.disk_lineage.clone(), log_end)), None, None);
             peer.advertised_address = Some(Address::new(&envelope.address));
             self.0.member_started.notify_one();
@@ -345,7 +359,7 @@ impl PeersState {
     /// Records which of the peer's processes last exchanged Raft votes, entries or snapshots with this node.
     pub(super) fn record_raft_exchange(&mut self, method: Method, envelope: &Envelope) {
         if matches!(method, Method::RaftAppend | Method::RaftVote | Method::RaftSnapshotChunk) {
-            self.peers.entry(envelope.from).or_default().last_raft_participant =
+            self.peers.entry(envelope.from).or_default().last_raft_process_start =
                 Some(envelope.disk_lineage.current_start);
         }
     }
@@ -356,13 +370,14 @@ impl PeerState {
         // Refuse a delayed message from an earlier process on the same disk without a warning, because that is normal
         // after a restart.
         if self
-            .accepted_disk
+            .accepted_disk_and_log_end
             .as_ref()
             .is_some_and(|(seen, _)| seen.earlier_starts.contains(&envelope.disk_lineage.current_start))
         {
             return PeerRefusal::SenderRestarted(Exclusion::StaleDisk(stale));
         }
-        self.excluded_process = Some((envelope.disk_lineage.current_start.nonce, Exclusion::StaleDisk(stale)));
+        self.excluded_process_nonce_and_reason =
+            Some((envelope.disk_lineage.current_start.nonce, Exclusion::StaleDisk(stale)));
         PeerRefusal::Excluded(Exclusion::StaleDisk(stale))
     }
 }
@@ -374,7 +389,10 @@ fn acknowledged_log_end(status: &Status, envelope: &Envelope) -> u64 {
     let match_index =
         status.match_index_by_node.get(&envelope.from).copied().flatten().filter(|_| status.role == RaftRole::Leader);
     let committed = status.last_committed.map(|id| id.index);
-    let last_required_index =
-        if envelope.vote_at_start <= (status.term, status.id) { match_index } else { match_index.min(committed) };
+    let last_required_index = if envelope.raft_vote_at_startup <= (status.term, status.id) {
+        match_index
+    } else {
+        match_index.min(committed)
+    };
     last_required_index.map_or(0, |index| index + 1)
 }

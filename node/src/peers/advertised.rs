@@ -52,7 +52,7 @@ impl Peers {
         let read_advertised_address = || {
             let state = self.state();
             let peer = state.peers.get(&node)?;
-            Some((peer.accepted_disk.as_ref()?.0.current_start, peer.advertised_address.clone()?))
+            Some((peer.accepted_disk_and_log_end.as_ref()?.0.current_start, peer.advertised_address.clone()?))
         };
         let Some((old, (start, new))) = self.address_of(node).zip(read_advertised_address()) else { return };
         if old == new {
@@ -86,7 +86,7 @@ impl Peers {
             .state()
             .peers
             .get(&node)
-            .is_some_and(|local| others.iter().any(|from| local.address_hints.get(from) == Some(new)));
+            .is_some_and(|local| others.iter().any(|from| local.address_hints_by_reporter.get(from) == Some(new)));
         let needs_no_follower = others.is_empty() && self.0.options.is_address_configured;
         if is_confirmed
             || (needs_no_follower && self.is_self_reachable_at(new).await)

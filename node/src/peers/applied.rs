@@ -11,7 +11,7 @@ use ledger::entry::Configuration;
 use ledger::governance::{GovernanceStatus, GovernedSettings, SignedChange};
 use ledger::protocol::Protocol;
 use sequencer::{AppliedPosition, Members, NodeId};
-use state::{DiskLineage, DiskRecord, Incarnation, LedgerState, NodeStart, Registry};
+use state::{DiskRecord, DiskStartupHistory, Incarnation, LedgerState, NodeStart, Registry};
 
 use super::refusal::Exclusion;
 
@@ -23,7 +23,7 @@ pub struct AppliedCluster {
     /// The cluster's voters and learners.
     pub members: Members,
     /// The key of every node that has ever been a member.
-    pub keys: BTreeMap<NodeId, Party>,
+    pub keys_by_node: BTreeMap<NodeId, Party>,
     /// The cluster's incarnation and the members' registered disks, from protocol 6 on.
     pub disk_registry: Option<Registry>,
     /// The index of the log entry that set the members.
@@ -38,7 +38,7 @@ pub struct AppliedCluster {
 pub(crate) struct StoredCluster {
     protocol: u8,
     encoded_applied_position: Option<Vec<u8>>,
-    keys: BTreeMap<NodeId, Party>,
+    keys_by_node: BTreeMap<NodeId, Party>,
     disk_registry: Option<Registry>,
     governance: GovernanceStatus,
 }
@@ -49,9 +49,9 @@ impl AppliedCluster {
     pub(crate) fn from_state(state: &LedgerState) -> Option<Self> {
         Self::from_stored(StoredCluster {
             protocol: state.protocol().number(),
-            encoded_applied_position: state.position().map(Vec::from),
-            keys: state.configuration().nodes,
-            disk_registry: state.registry(),
+            encoded_applied_position: state.applied_raft_position().map(Vec::from),
+            keys_by_node: state.configuration().nodes,
+            disk_registry: state.disk_registry(),
             governance: state.governance_status([]),
         })
     }
@@ -64,7 +64,7 @@ impl AppliedCluster {
         Self::from_stored(StoredCluster {
             protocol: Protocol::FIRST.number(),
             encoded_applied_position: None,
-            keys: BTreeMap::new(),
+            keys_by_node: BTreeMap::new(),
             disk_registry: None,
             governance,
         })
@@ -72,8 +72,13 @@ impl AppliedCluster {
     }
 
     pub(crate) fn from_stored(stored: StoredCluster) -> Option<Self> {
-        let StoredCluster { protocol, encoded_applied_position: position, keys, disk_registry: registry, governance } =
-            stored;
+        let StoredCluster {
+            protocol,
+            encoded_applied_position: position,
+            keys_by_node: keys,
+            disk_registry: registry,
+            governance,
+        } = stored;
         let (members, membership_index) = match &position {
             Some(position) => {
                 let applied_position = AppliedPosition::decode(&position.clone().into())?;
@@ -84,7 +89,7 @@ impl AppliedCluster {
         Some(Self {
             protocol: Protocol::new(protocol)?,
             members,
-            keys,
+            keys_by_node: keys,
             disk_registry: registry,
             membership_index,
             governance,
@@ -93,11 +98,13 @@ impl AppliedCluster {
     }
 
     pub(crate) fn to_stored(&self) -> StoredCluster {
-        let Self { encoded_applied_position: position, keys, disk_registry: registry, governance, .. } = self.clone();
+        let Self {
+            encoded_applied_position: position, keys_by_node: keys, disk_registry: registry, governance, ..
+        } = self.clone();
         StoredCluster {
             protocol: self.protocol.number(),
             encoded_applied_position: position,
-            keys,
+            keys_by_node: keys,
             disk_registry: registry,
             governance,
         }
@@ -117,13 +124,13 @@ impl AppliedCluster {
 
     /// Whether `node` is a former member. Its node id is never reused.
     pub(crate) fn has_removed(&self, node: NodeId) -> bool {
-        self.keys.contains_key(&node)
+        self.keys_by_node.contains_key(&node)
             && self.members.address(node).is_none()
             && !is_injected(InjectedBug::RemovedNodeAccepted)
     }
 
     /// Returns the reason, if any, why a process with this node id and disk must be excluded.
-    pub(crate) fn exclusion_reason(&self, node: NodeId, disk: &DiskLineage) -> Option<Exclusion> {
+    pub(crate) fn exclusion_reason(&self, node: NodeId, disk: &DiskStartupHistory) -> Option<Exclusion> {
         if self.has_removed(node) {
             return Some(Exclusion::Removed);
         }

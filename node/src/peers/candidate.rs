@@ -28,7 +28,7 @@ pub(crate) enum JoiningNodeCompatibility {
     /// The node was started with the name of another ledger.
     OtherLedger,
     /// The node is still opening its data directory.
-    OpeningDisk,
+    OpeningDataDirectory,
     /// The node does not respond at the given address.
     Unresponsive,
 }
@@ -39,7 +39,10 @@ impl Peers {
         let poll_node = async {
             loop {
                 found = self.query_compatibility(node, address).await.unwrap_or(found);
-                if !matches!(found, JoiningNodeCompatibility::OpeningDisk | JoiningNodeCompatibility::Unresponsive) {
+                if !matches!(
+                    found,
+                    JoiningNodeCompatibility::OpeningDataDirectory | JoiningNodeCompatibility::Unresponsive
+                ) {
                     break;
                 }
                 sleep(RETRY_PAUSE).await;
@@ -60,8 +63,8 @@ impl Peers {
             Handshake::try_from_slice(&self.send_status_request(node, address, Bytes::new()).await?).ok()?;
         (handshake.node == node).then_some(match handshake.stage {
             _ if handshake.cluster != self.0.dependencies.identity.cluster => JoiningNodeCompatibility::OtherLedger,
-            StartupStage::StartedEmpty | StartupStage::Uninitialized => JoiningNodeCompatibility::Compatible,
-            StartupStage::OpeningDisk => JoiningNodeCompatibility::OpeningDisk,
+            StartupStage::StartedWithEmptyDisk | StartupStage::Uninitialized => JoiningNodeCompatibility::Compatible,
+            StartupStage::OpeningDisk => JoiningNodeCompatibility::OpeningDataDirectory,
             StartupStage::AwaitingFirstLeader | StartupStage::Member { .. } => JoiningNodeCompatibility::OtherCluster,
         })
     }
@@ -72,7 +75,7 @@ impl Peers {
         }
         // Knowing this node's key is not enough, because a node restored from a backup also knows the key, but regards
         // this node as removed.
-        let knows_this_member = response.to_key == Some(Fingerprint::from(&self.key()))
+        let knows_this_member = response.to_key == Some(Fingerprint::from(&self.public_key()))
             && response.refusal != Some(PeerRefusal::Excluded(Exclusion::Removed));
         let is_compatible = match response.incarnation {
             Some(_) => response.incarnation == self.incarnation(),

@@ -10,7 +10,7 @@ use ledger::identifier::append_canonical_bytes;
 use ledger::{ClusterId, Party};
 use seams::Method;
 use sequencer::NodeId;
-use state::{DiskLineage, Incarnation};
+use state::{DiskStartupHistory, Incarnation};
 
 use super::refusal::{Exclusion, PeerRefusal};
 use super::{Peers, PeersState};
@@ -38,11 +38,11 @@ pub(super) struct Envelope {
     /// The sender's advertised address.
     pub(super) address: String,
     /// The state of the sender's disk when its process started.
-    pub(super) disk_lineage: DiskLineage,
-    pub(super) vote_at_start: (u64, NodeId),
+    pub(super) disk_lineage: DiskStartupHistory,
+    pub(super) raft_vote_at_startup: (u64, NodeId),
     /// Notifies the recipient that a process with its node id is excluded from the cluster. The value is that process's
     /// start nonce and the reason.
-    pub(super) excluded_process: Option<(u64, Exclusion)>,
+    pub(super) excluded_process_nonce_and_reason: Option<(u64, Exclusion)>,
     /// In a response, the reason why the request was not executed.
     pub(super) refusal: Option<PeerRefusal>,
 }
@@ -118,13 +118,16 @@ impl Peers {
             to,
             cluster: inner.dependencies.identity.cluster,
             incarnation,
-            is_empty_node: incarnation.is_none() && self.log_end() == 0,
-            from_key: Fingerprint::from(&inner.dependencies.key),
-            to_key: self.applied_cluster().keys.get(&to).map(Fingerprint::from),
+            is_empty_node: incarnation.is_none() && self.log_end_index() == 0,
+            from_key: Fingerprint::from(&inner.dependencies.public_key),
+            to_key: self.applied_cluster().keys_by_node.get(&to).map(Fingerprint::from),
             address: inner.options.address.as_str().to_owned(),
             disk_lineage: inner.disk_lineage.clone(),
-            vote_at_start: inner.vote_at_start,
-            excluded_process: state.peers.get(&to).and_then(|peer| peer.excluded_process),
+            raft_vote_at_startup: inner.raft_vote_at_startup,
+            excluded_process_nonce_and_reason: state
+                .peers
+                .get(&to)
+                .and_then(|peer| peer.excluded_process_nonce_and_reason),
             refusal: None,
         }
     }

@@ -23,7 +23,7 @@ pub(super) struct FirstElectionDelay {
     deadline: Instant,
     /// The time at which the latest voter was added to `log_end_by_voter`. Repeated responses from a voter do not
     /// update it.
-    last_responded_at: Instant,
+    last_new_voter_responded_at: Instant,
     /// The index after each voter's last entry, or `None` if the voter's binary does not report it.
     log_end_by_voter: BTreeMap<NodeId, Option<u64>>,
 }
@@ -35,7 +35,7 @@ impl FirstElectionDelay {
             grace_period: grace,
             started_at: now,
             deadline: now + grace,
-            last_responded_at: now,
+            last_new_voter_responded_at: now,
             log_end_by_voter: BTreeMap::new(),
         }
     }
@@ -56,7 +56,7 @@ impl FirstElectionDelay {
     /// Records a node's response to a probe.
     pub(super) fn record_response(&mut self, node: NodeId, log_end: Option<u64>) {
         if Instant::now() < self.deadline && self.log_end_by_voter.insert(node, log_end).is_none() {
-            self.last_responded_at = Instant::now();
+            self.last_new_voter_responded_at = Instant::now();
         }
     }
 
@@ -85,7 +85,7 @@ impl FirstElectionDelay {
             return false;
         }
         let has_all = voters.clone().all(|voter| self.log_end_by_voter.contains_key(&voter));
-        let wait_ended_at = if has_all { self.last_responded_at } else { self.deadline };
+        let wait_ended_at = if has_all { self.last_new_voter_responded_at } else { self.deadline };
         let end_of =
             |node| if node == local.0 { Some(local.1) } else { self.log_end_by_voter.get(&node).copied().flatten() };
         let longest = voters.chain([local.0]).filter_map(end_of).max();

@@ -6,7 +6,7 @@ use injected_bugs::{InjectedBug, is_injected};
 use ledger::identifier::canonical_bytes;
 use seams::{BoxFuture, Entropy, next_u64};
 use sequencer::StartFault;
-use state::{DiskLineage, Incarnation, NodeStart};
+use state::{DiskStartupHistory, Incarnation, NodeStart};
 use storage::{LogBatch, LogEngine, MetaKey, StorageFault};
 
 use super::Exclusion;
@@ -32,14 +32,14 @@ pub(super) struct NodeRecord {
 
 impl NodeRecord {
     pub(super) fn read(log: &dyn LogEngine) -> Result<Self, StartFault> {
-        let Some(bytes) = log.meta(MetaKey::Node)? else { return Ok(Self::default()) };
+        let Some(bytes) = log.meta(MetaKey::NodeMetadata)? else { return Ok(Self::default()) };
         let record = bytes.strip_prefix(&[FORMAT_VERSION]).and_then(|rest| Self::try_from_slice(rest).ok());
-        record.ok_or(StartFault::Encoding("the node's record"))
+        record.ok_or(StartFault::UndecodableLog("the node's record"))
     }
 
     /// Queues the record for writing, ahead of any later log write. The future completes when the record is durable.
     pub(super) fn write(&self, log: &dyn LogEngine) -> BoxFuture<'static, Result<(), StorageFault>> {
-        log.append(LogBatch::new().put_meta(MetaKey::Node, canonical_bytes(&(FORMAT_VERSION, self))))
+        log.append(LogBatch::new().put_meta(MetaKey::NodeMetadata, canonical_bytes(&(FORMAT_VERSION, self))))
     }
 
     /// Returns the stored reason why this node is excluded from the cluster, if it is.
@@ -48,17 +48,17 @@ impl NodeRecord {
     }
 
     /// Records a new process start, at which the log ends at `log_end`.
-    pub(super) fn record_start(&mut self, entropy: &dyn Entropy, log_end: u64) -> DiskLineage {
+    pub(super) fn record_start(&mut self, entropy: &dyn Entropy, log_end: u64) -> DiskStartupHistory {
         self.exclusion = self.exclusion();
         let start = NodeStart {
-            number: self.process_starts.last().map_or(1, |last| last.number + 1),
+            start_count: self.process_starts.last().map_or(1, |last| last.start_count + 1),
             nonce: next_u64(entropy),
         };
         // Retain the oldest process starts, because they show where a cloned disk diverged from the original.
         self.process_starts.truncate(PROCESS_STARTS_MAX - 1);
         let earlier_starts = self.process_starts.clone();
         self.process_starts.push(start);
-        DiskLineage { earlier_starts, current_start: start, log_end }
+        DiskStartupHistory { earlier_starts, current_start: start, log_end_index: log_end }
     }
 }
 
@@ -74,7 +74,10 @@ mod tests {
         let mut member = NodeRecord::default();
         member.record_start(&OsEntropy, 0);
         let mut copy = member.clone();
-        let registered = DiskRecord { latest_start: member.record_start(&OsEntropy, 0).current_start, log_end: 0 };
+        let registered = DiskRecord {
+            latest_start: member.record_start(&OsEntropy, 0).current_start,
+            acknowledged_log_end_index: 0,
+        };
         for _ in 0..3 * PROCESS_STARTS_MAX {
             assert!(registered.check_not_rolled_back(&copy.record_start(&OsEntropy, 0)).is_err());
             assert!(registered.check_not_rolled_back(&member.record_start(&OsEntropy, 0)).is_ok());
@@ -84,7 +87,7 @@ mod tests {
 
     #[test]
     fn the_record_matches_its_golden_bytes() {
-        let starts = vec![NodeStart { number: 2, nonce: 0xab }];
+        let starts = vec![NodeStart { start_count: 2, nonce: 0xab }];
         let record =
             NodeRecord { incarnation: None, process_starts: starts, exclusion: Some(Exclusion::DuplicateNodeId) };
         let golden = "01 00 01000000 0200000000000000 ab00000000000000 0102";

@@ -86,7 +86,7 @@ pub(super) enum PeerRefusal {
     #[error("the sender's identity is not confirmed yet")]
     SenderUnconfirmed,
     #[error("a node with an empty log votes only to form a cluster with the members that it was started with")]
-    EmptyLog,
+    CannotVoteWithEmptyLog,
     #[error("the message has no envelope: the sender is older than protocol 6, or is not a node")]
     NoEnvelope,
     #[error("this node has just started, and is waiting for the other voters before it takes part in an election")]
@@ -118,7 +118,7 @@ impl PeerRefusal {
             Self::KeyMismatch => key,
             Self::Excluded(Exclusion::Removed) => removed,
             Self::Excluded(Exclusion::StaleDisk(_) | Exclusion::DuplicateNodeId) => disk,
-            Self::EmptyLog => empty,
+            Self::CannotVoteWithEmptyLog => empty,
             Self::NoEnvelope => envelope,
             Self::SenderRestarted(_) | Self::SenderUnconfirmed | Self::AwaitingVoters | Self::ReceiverStopped => {
                 return None;

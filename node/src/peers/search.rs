@@ -48,7 +48,7 @@ struct AddressAnnouncement {
 struct ProbeResponse {
     http_address: Option<String>,
     /// The index after the last entry of the responding node's log.
-    log_end: u64,
+    log_end_index: u64,
     /// The members' addresses as the responding node knows them, so that two nodes that have both moved can find each
     /// other. The node lists itself at the address that it wants in the membership.
     member_addresses: Vec<(NodeId, String)>,
@@ -65,7 +65,7 @@ impl Peers {
         let found = members.all().filter_map(|(node, _)| Some((node, address_of(node)?.to_string())));
         canonical_bytes(&ProbeResponse {
             http_address: self.0.options.http_address.clone(),
-            log_end: self.log_end(),
+            log_end_index: self.log_end_index(),
             member_addresses: found.collect(),
         })
         .into()
@@ -98,7 +98,7 @@ impl Peers {
         drop(self.0.tasks.spawn(async move {
             let is_found = peers.find_member(node, Some(claimed)).await;
             if let Some(start) = start {
-                peers.resolve_identity_claim(node, start, is_found);
+                peers.resolve_node_id_claim(node, start, is_found);
             }
             if !is_found {
                 sleep(PROBE_ROUND_PAUSE).await;
@@ -112,13 +112,13 @@ impl Peers {
     /// Classifies a process that claims to be `node`, after probing that node's addresses. The process is marked as
     /// unreachable if nothing responded, and as a clone if an unrelated process responded. A normal restart is not
     /// mistaken for a clone, because the old process has exited before the probes are sent.
-    fn resolve_identity_claim(&self, node: NodeId, start: NodeStart, is_found: bool) {
+    fn resolve_node_id_claim(&self, node: NodeId, start: NodeStart, is_found: bool) {
         let mut state = self.state();
         let peer = state.peers.entry(node).or_default();
-        match &peer.accepted_disk {
+        match &peer.accepted_disk_and_log_end {
             _ if !is_found => peer.unreachable_process_nonce = Some(start.nonce),
             Some((seen, _)) if seen.current_start != start && !seen.earlier_starts.contains(&start) => {
-                peer.excluded_process = Some((start.nonce, Exclusion::DuplicateNodeId));
+                peer.excluded_process_nonce_and_reason = Some((start.nonce, Exclusion::DuplicateNodeId));
             }
             Some(_) | None => {}
         }
@@ -142,7 +142,7 @@ impl Peers {
         let (responding_address, hints) = {
             let mut state = self.state();
             let peer = state.peers.entry(node).or_default();
-            (peer.responding_address.clone(), std::mem::take(&mut peer.address_hints))
+            (peer.responding_address.clone(), std::mem::take(&mut peer.address_hints_by_reporter))
         };
         let configured_address = self.0.options.configured_members.get(&node).cloned();
         for address in [claimed, responding_address, Some(known.clone()), configured_address]
@@ -167,7 +167,7 @@ impl Peers {
     /// change.
     pub(super) fn record_address_change(&self, node: NodeId, membership_address: Address, address: Address) {
         tracing::info!(node, %address, was = %membership_address, "a member has a new address");
-        self.state().peers.entry(node).or_default().address_change =
+        self.state().peers.entry(node).or_default().pending_address_change =
             (address != membership_address).then_some((membership_address, address));
         self.0.member_moved.notify_one();
     }
@@ -184,12 +184,17 @@ impl Peers {
             Some(response) if response.refusal.is_some() => return true,
             Some(envelope) => ProbeResponse::try_from_slice(&message).ok().and_then(|response| {
                 let mut state = self.state();
-                state.first_election.record_response(node, Some(response.log_end));
+                state.first_election.record_response(node, Some(response.log_end_index));
                 let requests_move = response.member_addresses.contains(&(node, envelope.address));
                 state.peers.entry(node).or_default().address_change_requested_by =
                     requests_move.then_some(envelope.disk_lineage.current_start);
                 for (member, address) in response.member_addresses {
-                    state.peers.entry(member).or_default().address_hints.insert(node, Address::new(address));
+                    state
+                        .peers
+                        .entry(member)
+                        .or_default()
+                        .address_hints_by_reporter
+                        .insert(node, Address::new(address));
                 }
                 response.http_address
             }),
@@ -212,7 +217,8 @@ impl Peers {
             let response = transport.call_node(node, at, Method::Status, message.clone(), PROBE_TIMEOUT).await;
             // Retry a call that failed during a slow first DNS lookup, so that the member is not wrongly considered
             // unreachable.
-            let was_resolving = response.is_err() && !tls::lookup_delay(at.as_str(), started.elapsed()).is_zero();
+            let was_resolving =
+                response.is_err() && !tls::time_spent_in_first_lookup(at.as_str(), started.elapsed()).is_zero();
             if was_resolving
                 || matches!(response, Err(CallError::Refused { code, .. }) if code == ProblemKind::Starting.code())
             {
@@ -304,7 +310,7 @@ impl Peers {
             let new_address = {
                 let mut state = self.state();
                 let peer = state.peers.entry(node).or_default();
-                peer.address_change.take_if(|(from, _)| from != known && status.members.is_committed);
+                peer.pending_address_change.take_if(|(from, _)| from != known && status.members.is_committed);
                 peer.new_address_for(known)
             };
             let Some(address) = new_address.filter(|_| status.role == RaftRole::Leader) else { continue };

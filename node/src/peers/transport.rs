@@ -57,7 +57,7 @@ impl Peers {
         let mut first = next_message(&mut stream).await?.ok()?;
         let Some(request) = Envelope::take_from(&mut first) else {
             self.admit_without_envelope(method, &first).ok()?;
-            return Some(self.prepend(first, stream));
+            return Some(self.prepend_to_stream(first, stream));
         };
         let response = self.admit_request(method, &request);
         stream.outgoing.send(response.wrap(&[])).await.ok()?;
@@ -83,7 +83,7 @@ impl Peers {
     }
 
     /// Returns a stream that yields `first`, followed by the remaining messages of `stream`.
-    fn prepend(&self, first: Bytes, stream: Duplex) -> Duplex {
+    fn prepend_to_stream(&self, first: Bytes, stream: Duplex) -> Duplex {
         let Duplex { outgoing, incoming: mut rest } = stream;
         let (sender, incoming) = mpsc::channel(1);
         drop(self.0.tasks.spawn(async move {
@@ -113,7 +113,7 @@ impl Peers {
         }
         // Clear the peer's recorded disk and address, because responses from an older binary do not identify the
         // responding process.
-        (peer.accepted_disk, peer.responding_address) = (None, None);
+        (peer.accepted_disk_and_log_end, peer.responding_address) = (None, None);
         Ok(RequestFraming::WithoutEnvelope)
     }
 

@@ -19,7 +19,7 @@ use crate::data_dir::{LOG_DIRECTORY, ledger_volume, read_data_dir_owner};
 /// # Errors
 /// Fails if the node is running or its own ledger confirms the removal. Also fails if the node was excluded for a
 /// rolled-back or cloned disk, because another copy of that disk may have voted.
-pub fn undo_removal(data_dir: &Path) -> anyhow::Result<(NodeId, bool)> {
+pub fn undo_node_removal(data_dir: &Path) -> anyhow::Result<(NodeId, bool)> {
     let (cluster, node) = read_data_dir_owner(data_dir)?;
     let volume = ledger_volume(data_dir, &cluster, node);
     let log = SegmentLog::open(&data_dir.join(LOG_DIRECTORY), &volume.identity, LogOptions::default())?;

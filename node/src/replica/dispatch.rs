@@ -32,18 +32,22 @@ impl Replica {
             PeerRequest::Sequencer(method) => {
                 self.0.state_transfer.admit_raft_call(method, &body).await?;
                 let response = self.sequencer().handle(method, body).await?;
-                Ok(if clocks::response_includes_time(method) { self.clocks().append_time(&response) } else { response })
+                Ok(if clocks::response_includes_time(method) {
+                    self.clocks().append_local_timestamp(&response)
+                } else {
+                    response
+                })
             }
             PeerRequest::ForwardBundle => Stage::Replication.poll(gateway::serve_forward(self.gateway(), &body)).await,
-            PeerRequest::ExchangeHead => self.0.head_exchange.serve(&body).await,
-            PeerRequest::Validate => self.0.validator_service.validate(body).await,
+            PeerRequest::ExchangeHead => self.0.head_exchange.serve_signature_request(&body).await,
+            PeerRequest::ValidateBundle => self.0.validator_service.validate(body).await,
             PeerRequest::AnnounceValidator => match self.validator_pool().handle_announcement(&body) {
                 Ok(reception) => Ok(reception.encode()),
                 Err(fault) => Err(CallError::Refused { code: 400, message: fault.to_string(), retry_after: None }),
             },
             PeerRequest::Handshake => Err(CallError::Unreachable("only the node's API handles handshakes".to_owned())),
             PeerRequest::GovernanceQuery => Ok(self.0.state_transfer.governance_query_response()),
-            PeerRequest::LineageQuery => Ok(restore_guard::lineage_response(self.peers())),
+            PeerRequest::RestoreLineageQuery => Ok(restore_guard::lineage_response(self.peers())),
             PeerRequest::Probe => Ok(self.peers().probe_response()),
             PeerRequest::Connectivity(request) => Ok(self.connectivity().respond(request).await),
             PeerRequest::StateTransfer(request) => Ok(self.0.state_transfer.respond(request).await),
@@ -61,11 +65,11 @@ impl Replica {
                 .await)
             }
             PeerRequest::LeadershipOffer(list) => Ok(leadership::respond_to_offer(self.leadership(), list).await),
-            PeerRequest::Progress(request) => {
+            PeerRequest::ReplicationProgress(request) => {
                 Ok(Box::pin(leadership::respond_to_progress_request(self.leadership(), request)).await)
             }
             PeerRequest::ReplicationTrialData => {
-                self.sequencer().sync_committed_position().await;
+                self.sequencer().persist_commit_index().await;
                 Ok(Bytes::new())
             }
             PeerRequest::RemovalInquiry(first_change) => {

@@ -28,12 +28,12 @@ pub enum Freshness {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FreshnessFault {
     /// The requested number of transactions was not applied in time.
-    #[error("this node has applied {applied} transactions, not {required}")]
-    Behind {
+    #[error("this node has applied {applied_transaction_count} transactions, not {required_transaction_count}")]
+    ReplicaLagging {
         /// The number of transactions that this replica has applied.
-        applied: Sequence,
+        applied_transaction_count: Sequence,
         /// The number of transactions that the read has to reflect.
-        required: Sequence,
+        required_transaction_count: Sequence,
     },
     /// The leader could not confirm the read.
     #[error(transparent)]
@@ -55,7 +55,10 @@ impl Replica {
                 if timeout(time_limit, wait_for_head).await == Ok(true) {
                     return Ok(());
                 }
-                Err(FreshnessFault::Behind { applied: self.0.dependencies.state.head().size, required: wanted })
+                Err(FreshnessFault::ReplicaLagging {
+                    applied_transaction_count: self.0.dependencies.state.head().size,
+                    required_transaction_count: wanted,
+                })
             }
             Freshness::Linearizable => {
                 let sequencer = &self.0.dependencies.sequencer;
@@ -86,7 +89,7 @@ impl Replica {
 
     /// Returns a statement, signed by the members, that the policy in `statement` was in force at `sequence`.
     pub(crate) async fn signed_policy(&self, statement: PolicyStatement, sequence: Sequence) -> SignedPolicyStatement {
-        self.0.head_exchange.signed_policy(statement, sequence).await
+        self.0.head_exchange.co_sign_policy_statement(statement, sequence).await
     }
 
     /// Collects the members' signatures over an asset's first committed description and its log position.
@@ -94,6 +97,6 @@ impl Replica {
         &self,
         found: (ledger::Sequence, ledger::AssetDescription),
     ) -> ledger::description::SignedDescription {
-        self.0.head_exchange.signed_description(found).await
+        self.0.head_exchange.co_sign_asset_description(found).await
     }
 }

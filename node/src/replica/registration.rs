@@ -11,7 +11,7 @@ use crate::gateway;
 impl Replica {
     /// Registers this node's key with the cluster, once the node is a member.
     pub(super) async fn register_key(self) {
-        let (node, key, mut reported) = (self.id(), self.0.key.party(), None);
+        let (node, key, mut reported) = (self.id(), self.0.signing_key.party(), None);
         loop {
             let registered_key = self.0.dependencies.state.configuration().nodes.get(&node).copied();
             if registered_key == Some(key) {

@@ -63,15 +63,16 @@ impl Replica {
         replica_dependencies: ReplicaDependencies,
     ) -> Result<Self, ReplicaFault> {
         let (kv, state) = integrity::open_state(&options, &replica_dependencies.for_repair()).await?;
-        if let (_, percent_built @ ..100) = state.filter_bytes_and_percent_built() {
+        if let (_, percent_built @ ..100) = state.bloom_filter_bytes_and_percent_built() {
             tracing::info!(
                 percent_built,
                 "the stored history filter is missing, outdated or corrupt: flushes will rebuild it"
             );
         }
-        let state =
-            state.with_flush_thresholds(options.flush_thresholds).with_filter_bytes_max(options.history_filter_bytes);
-        let state = Arc::new(state.with_newest_supported_protocol(options.protocol_newest)?);
+        let state = state
+            .with_flush_thresholds(options.flush_thresholds)
+            .with_bloom_filter_bytes_max(options.history_filter_bytes);
+        let state = Arc::new(state.with_newest_supported_protocol(options.newest_supported_protocol)?);
         let ReplicaDependencies { transport: bare_transport, link_activity, compute, clock, entropy, log, integrity } =
             replica_dependencies.clone();
         let bundle_waiters = Arc::new(BundleWaiters::default());
@@ -87,19 +88,19 @@ impl Replica {
         );
         let machine = Arc::new(machine?);
         let (heads, attestations, cluster) =
-            (machine.watch_heads(), machine.watch_attestations(), machine.watch_cluster());
+            (machine.watch_heads(), machine.watch_attestation_count(), machine.watch_cluster());
         let applied_end = machine.applied_position()?.map_or(0, |applied| applied.last_entry.index + 1);
         let peers = options.start_peers(&bare_transport, &entropy, &log, cluster.clone(), applied_end).await?;
         let (fetcher, listed) =
             (StateFetcher::new(&options, peers.clone(), Arc::clone(&compute)), options.peers.configured_members);
         let ReplicaOptions {
             identity,
-            key,
+            signing_key: key,
             sequencer,
             gateway,
-            pool,
-            validation,
-            accepted_clock_date_ms: accepted_day_ms,
+            validator_pool: pool,
+            validator_service: validation,
+            allowed_clock_jump_date_ms: accepted_day_ms,
             scrub,
             ..
         } = options;
@@ -133,7 +134,7 @@ impl Replica {
             validator_pool: pool,
             transport: Arc::clone(&transport),
             clocks,
-            heads: heads.clone(),
+            newest_head: heads.clone(),
             attestation_count: attestations.clone(),
             metrics,
             compute: Arc::clone(&compute),
@@ -162,7 +163,7 @@ impl Replica {
             options: scrub,
             integrity: integrity.clone(),
             log: replica_dependencies.log,
-            kv,
+            kv_store: kv,
             compute: replica_dependencies.compute,
         };
         drop(tasks.spawn(scrubber.run()));
@@ -171,7 +172,7 @@ impl Replica {
             peers: peers.clone(),
             connectivity: connectivity.clone(),
             head_exchange: Arc::clone(&heads),
-            deliveries: dependencies.delivery_tracker.clone(),
+            bundle_deliveries: dependencies.delivery_tracker.clone(),
             link_activity,
             has_corruption: bind_integrity_query(integrity.clone(), IntegrityTracker::has_corruption),
             preferred_leaders: options.preferred_leaders,
@@ -190,7 +191,7 @@ impl Replica {
             attestation_count: attestations,
             validator_service: service,
             compute,
-            key,
+            signing_key: key,
             leadership,
             tasks,
         }));
@@ -215,11 +216,11 @@ impl Replica {
             connectivity: self.connectivity().clone(),
             sequencer: self.sequencer().clone(),
             state: Arc::clone(self.state()),
-            pool: self.validator_pool().clone(),
+            validator_pool: self.validator_pool().clone(),
             round_trips: self.round_trips().clone(),
         };
         drop(seams::tasks::spawn(monitor.run()));
-        drop(seams::tasks::spawn(leadership::run(self.0.leadership.clone())));
+        drop(seams::tasks::spawn(leadership::run_background_tasks(self.0.leadership.clone())));
     }
 
     /// Reports every change of the validator set to the pool, even when no bundles arrive.

@@ -37,11 +37,12 @@ impl Replica {
         if self.sequencer().status().members.voters.len() > 1 {
             let handover =
                 timeout(SHUTDOWN_HANDOVER_TIMEOUT, hand_over(self.leadership(), HandoverReason::Shutdown)).await;
-            if let Err(fault) = handover.unwrap_or_else(|elapsed| Err(MemberFault::Unknown(elapsed.to_string()))) {
+            if let Err(fault) = handover.unwrap_or_else(|elapsed| Err(MemberFault::OutcomeUnknown(elapsed.to_string())))
+            {
                 tracing::warn!(%fault, "stopping without transferring leadership");
             }
         }
-        self.state().stop_pacing();
+        self.state().disable_flush_throttling();
         self.sequencer().shutdown().await;
     }
 }
@@ -61,12 +62,12 @@ mod tests {
     #[test]
     fn a_repair_depends_on_the_fault_type_and_not_its_message() {
         let corrupt = || StorageFault::corruption("ledger".as_ref(), "a file", "wrong checksum");
-        let recovery = |fault| ReplicaFault::Start(StartFault::Recovery(fault));
+        let recovery = |fault| ReplicaFault::Start(StartFault::RecoveryFailed(fault));
         let lookup = |fault| StateFault::LookupFailed(ledger::view::ViewFault(Box::new(StateFault::Storage(fault))));
         for (fault, needs_repair) in [
-            (ReplicaFault::State(corrupt().into()), true),
-            (ReplicaFault::State(lookup(corrupt())), true),
-            (ReplicaFault::State(lookup(StorageFault::Stopped)), false),
+            (ReplicaFault::LedgerState(corrupt().into()), true),
+            (ReplicaFault::LedgerState(lookup(corrupt())), true),
+            (ReplicaFault::LedgerState(lookup(StorageFault::EngineClosed)), false),
             (recovery(FatalFault::Machine(corrupt().into())), true),
             (recovery(FatalFault::Machine(MachineFault::new(corrupt().to_string()))), false),
             (recovery(FatalFault::Log(corrupt())), false),

@@ -33,7 +33,7 @@ const POLLS_PER_WARNING: u32 = 100;
 /// The cluster that a node is configured for.
 #[derive(Debug, Clone)]
 pub(super) struct ConfiguredCluster {
-    pub(super) node: u64,
+    pub(super) local_node_id: u64,
     pub(super) cluster: ClusterId,
     pub(super) members: MemberList,
 }
@@ -62,8 +62,8 @@ impl ConfiguredCluster {
                 "node {} is known to the cluster, but its data directory is empty, so its disk was lost. It must not \
                  vote under its old id. Reattach its data directory, or remove the node if it is still a member \
                  (`seriatim admin remove {}`) and add it under an id that was never used (`seriatim admin join`)",
-                self.node,
-                self.node
+                self.local_node_id,
+                self.local_node_id
             ),
             JoinDecision::ExistingCluster { is_registered: false } | JoinDecision::NoCluster => Ok(()),
             JoinDecision::Inconclusive(_) => {
@@ -78,7 +78,7 @@ impl ConfiguredCluster {
     /// # Errors
     /// If a member belongs to another cluster.
     pub(super) async fn form_if_founder(&self, transport: &dyn Transport, replica: &Replica) -> anyhow::Result<bool> {
-        if self.members.iter().next().is_none_or(|(first, _)| first != self.node) {
+        if self.members.iter().next().is_none_or(|(first, _)| first != self.local_node_id) {
             return Ok(false);
         }
         if !replica.sequencer().status().members.voters.is_empty() {
@@ -114,9 +114,9 @@ impl ConfiguredCluster {
     }
 
     async fn query_members(&self, transport: &dyn Transport) -> anyhow::Result<JoinDecision> {
-        let other_members: Vec<_> = self.members.iter().filter(|(node, _)| *node != self.node).collect();
+        let other_members: Vec<_> = self.members.iter().filter(|(node, _)| *node != self.local_node_id).collect();
         let handshakes = join_all(other_members.iter().map(|(_, address)| request_handshake(transport, address))).await;
-        let is_listed = self.members.get(self.node).is_some();
+        let is_listed = self.members.get(self.local_node_id).is_some();
         let mut is_cluster_formed = false;
         let mut is_registered = None;
         let mut missing = BTreeSet::new();
@@ -125,7 +125,7 @@ impl ConfiguredCluster {
                 missing.insert(*node);
                 continue;
             };
-            if found == self.node {
+            if found == self.local_node_id {
                 // Treat the listed member as missing, because this node has replaced it and taken over its address.
                 missing.insert(*node);
                 continue;
@@ -137,13 +137,17 @@ impl ConfiguredCluster {
                 bail!("--members lists node {node} at {address}, but node {found} of ledger {ledger} responded there");
             }
             match stage {
-                StartupStage::StartedEmpty | StartupStage::Uninitialized => {}
+                StartupStage::StartedWithEmptyDisk | StartupStage::Uninitialized => {}
                 StartupStage::AwaitingFirstLeader => is_cluster_formed = true,
-                StartupStage::Member { registered_nodes: registered, .. } if registered.contains_key(&self.node) => {
+                StartupStage::Member { registered_nodes: registered, .. }
+                    if registered.contains_key(&self.local_node_id) =>
+                {
                     is_registered = Some(true)
                 }
-                StartupStage::Member { is_confirmed: true, .. } => is_registered = is_registered.or(Some(false)),
-                StartupStage::OpeningDisk | StartupStage::Member { is_confirmed: false, .. } => {
+                StartupStage::Member { is_node_list_confirmed: true, .. } => {
+                    is_registered = is_registered.or(Some(false))
+                }
+                StartupStage::OpeningDisk | StartupStage::Member { is_node_list_confirmed: false, .. } => {
                     missing.insert(*node);
                 }
             }
@@ -199,11 +203,11 @@ mod tests {
         let key = SigningKey::from_seed([1; 32]).party();
         let member = |is_registered: bool, confirmed| {
             let others = std::iter::once((9, key)).chain(is_registered.then_some((joining_node, key)));
-            StartupStage::Member { registered_nodes: others.collect(), is_confirmed: confirmed }
+            StartupStage::Member { registered_nodes: others.collect(), is_node_list_confirmed: confirmed }
         };
         Some(match word {
             "silent" => return None,
-            "fresh" => StartupStage::StartedEmpty,
+            "fresh" => StartupStage::StartedWithEmptyDisk,
             "opening" => StartupStage::OpeningDisk,
             "outside" => StartupStage::Uninitialized,
             "founded" => StartupStage::AwaitingFirstLeader,
@@ -258,7 +262,7 @@ mod tests {
                 Some((address(node), Handshake { node, cluster, stage, http_address: None }))
             };
             let transport = MemberHandshakes(others.filter_map(handshake).collect());
-            let configured = ConfiguredCluster { node: joining_node, cluster, members: members.clone() };
+            let configured = ConfiguredCluster { local_node_id: joining_node, cluster, members: members.clone() };
             let found = match configured.query_members(&transport).await.unwrap() {
                 JoinDecision::NoCluster => "no cluster",
                 JoinDecision::ExistingCluster { is_registered: true } => "lost its disk",

@@ -11,7 +11,7 @@ use crate::data_dir::{LOG_DIRECTORY, data_dir_identity};
 pub(super) fn load_or_create_node_key(config: &NodeConfig) -> anyhow::Result<SigningKey> {
     let file = KeyFile {
         path: &config.key_file,
-        accept_lost: config.accept_lost.as_deref(),
+        accept_lost_flag_value: config.accepted_data_loss.as_deref(),
         loss_consequence: "The node then gets a new key, which the cluster does not accept under this node id. If there are other \
                       nodes, replace this one instead (docs/runbooks/members.md)",
     };
@@ -26,5 +26,5 @@ fn has_been_member(config: &NodeConfig) -> Result<bool, StorageFault> {
         return Ok(false);
     }
     let log = SegmentLog::open(&directory, &data_dir_identity(&config.cluster, config.id), LogOptions::default())?;
-    Ok(log.index_bounds()?.is_some() || log.meta(MetaKey::Committed)?.is_some())
+    Ok(log.index_bounds()?.is_some() || log.meta(MetaKey::LastCommittedEntry)?.is_some())
 }

@@ -8,7 +8,7 @@ use service::http::{Servers, bind};
 use tls::{ApplicationProtocol, Identity};
 use tokio::net::TcpListener;
 
-use crate::grpc::PREFACE_BYTES;
+use crate::grpc::HTTP2_PREFACE_BYTES;
 
 /// The gRPC and HTTP sockets, which are bound but not yet serving requests.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl Listeners {
         router: axum::Router,
         identity: Option<&Identity>,
     ) -> Servers {
-        let grpc = LimitedListener::new(self.grpc, connections_max(raise_open_file_limit()), PREFACE_BYTES)
+        let grpc = LimitedListener::new(self.grpc, connections_max(raise_open_file_limit()), HTTP2_PREFACE_BYTES)
             .with_tls(identity.cloned(), ApplicationProtocol::Grpc);
         let mut servers = Servers::default();
         let stop_signal = servers.stop_requested();

@@ -29,7 +29,7 @@ use crate::api::{Api, NodeInfo};
 use crate::backup::refuse_unfinished_restore;
 use crate::config::NodeConfig;
 use crate::data_dir::{LEDGER_DIRECTORY, LOG_DIRECTORY, data_dir_identity, ledger_volume};
-use crate::gateway::{GatewayOptions, SubmissionDelays};
+use crate::gateway::{GatewayOptions, SubmissionDelayModel};
 use crate::integrity::{IntegrityTracker, StartupFiles};
 use crate::leadership::SHUTDOWN_HANDOVER_TIMEOUT;
 use crate::network::{Channels, GrpcTransport, MESSAGE_BYTES_MAX};
@@ -69,7 +69,7 @@ struct NodeResources {
     config: NodeConfig,
     gateway: GatewayOptions,
     info: NodeInfo,
-    key: SigningKey,
+    signing_key: SigningKey,
     tls_identity: Option<Identity>,
     listeners: Listeners,
     ready_info: ReadyInfo,
@@ -106,7 +106,7 @@ impl RunningNode {
     #[compiled_once]
     pub async fn start_with_delays(
         config: NodeConfig,
-        delays: Option<Arc<dyn SubmissionDelays>>,
+        delays: Option<Arc<dyn SubmissionDelayModel>>,
     ) -> anyhow::Result<Self> {
         let gateway = GatewayOptions { artificial_delays: delays, ..gateway_options(&config) };
         // Box this large future, so that it does not inflate every caller's future.
@@ -160,7 +160,7 @@ impl RunningNode {
         let replica = &self.replica;
         self.runtime.api.mark_stopping();
         let wait_until_drained = async {
-            while replica.gateway().queued_transactions() > 0 {
+            while replica.gateway().queued_transaction_count() > 0 {
                 sleep(Duration::from_millis(5)).await;
             }
         };
@@ -178,33 +178,35 @@ impl NodeResources {
         refuse_unfinished_restore(&config.data_dir)?;
         let fresh = is_unused_data_dir(&config.data_dir)?;
         let key = load_or_create_node_key(&config)?;
-        let identity = load_tls_identity(config.tls.as_ref(), Role::Node(config.id), config.listen)?;
-        let listeners = Listeners::bind(config.listen, config.http_listen).await?;
+        let identity = load_tls_identity(config.tls.as_ref(), Role::Node(config.id), config.grpc_listen_address)?;
+        let listeners = Listeners::bind(config.grpc_listen_address, config.http_listen_address).await?;
         let (grpc_address, http_address) = listeners.addresses()?;
         let cluster = ClusterId::of_name(&config.cluster);
-        let address = advertised_address(config.advertise.as_deref(), grpc_address)?;
+        let address = advertised_address(config.advertised_grpc_address.as_deref(), grpc_address)?;
         let info = NodeInfo {
             node: config.id,
             cluster_name: config.cluster.clone(),
             identity: LedgerIdentity { cluster, group: 0 },
             address: address.clone(),
-            http_address: Some(advertised_address(config.http_advertise.as_deref(), http_address)?.as_str().to_owned()),
-            started_empty: fresh,
-            forms_single_node_cluster: config.initialize && config.members.is_empty(),
-            is_founding_member: config.initialize
+            http_address: Some(
+                advertised_address(config.advertised_http_address.as_deref(), http_address)?.as_str().to_owned(),
+            ),
+            started_with_empty_disk: fresh,
+            forms_single_node_cluster: config.may_initialize_cluster && config.members.is_empty(),
+            is_founding_member: config.may_initialize_cluster
                 && (config.members.is_empty() || config.members.get(config.id).is_some()),
         };
         let ready = build_ready_info(&config, grpc_address, http_address, &address, &key);
         let (compute, clock) = (Arc::new(ThreadPool::new(config.compute_threads)?), clock(&config));
         tracing::info!(
-            cache_bytes = config.table_options.block_cache_bytes,
-            filter_bytes = config.filter_bytes,
-            background_threads = config.table_options.background_jobs,
-            write_bytes_per_second = config.table_options.write_bytes_per_second,
+            cache_bytes = config.database_options.block_cache_bytes,
+            filter_bytes = config.id_filter_bytes_max,
+            background_threads = config.database_options.background_thread_count,
+            write_bytes_per_second = config.database_options.write_bytes_per_second,
             "storage settings"
         );
         let volume = Arc::new(storage::RocksVolume {
-            options: config.table_options,
+            options: config.database_options,
             ..ledger_volume(&config.data_dir, &config.cluster, config.id)
         });
         let integrity = IntegrityTracker::load(config.id, volume, Arc::clone(&clock)).context(OPEN_FAILED_MESSAGE)?;
@@ -212,7 +214,7 @@ impl NodeResources {
             config,
             gateway,
             info,
-            key,
+            signing_key: key,
             tls_identity: identity,
             listeners,
             ready_info: ready,
@@ -231,7 +233,7 @@ impl NodeResources {
                 previous.close(&self.integrity).await;
             }
             let started = Box::pin(tasks.scope(self.join_cluster(&mut run))).await;
-            self.info.started_empty = false;
+            self.info.started_with_empty_disk = false;
             let is_repairable = |fault: &ReplicaFault| self.integrity.try_schedule_repair(&fault.into());
             match started {
                 Ok(replica) => return Ok(RunningNode { resources: self, runtime: run, replica }),
@@ -255,19 +257,20 @@ impl NodeResources {
     async fn join_cluster(&self, runtime: &mut ReplicaRuntime) -> anyhow::Result<Replica> {
         let (config, api) = (&self.config, &runtime.api);
         let (transport, cluster) = (GrpcTransport::new(api.channels().clone()), self.info.identity.cluster);
-        let configured_cluster = ConfiguredCluster { node: config.id, cluster, members: config.members.clone() };
+        let configured_cluster =
+            ConfiguredCluster { local_node_id: config.id, cluster, members: config.members.clone() };
         // Resolve the members' host names in advance, because the checks for rolled-back disks and competing restores
         // wait only briefly for responses.
         let lookups = config.members.as_map().values().map(|address| tls::prefetch(address.as_str()));
         drop(timeout(DNS_LOOKUP_TIMEOUT, join_all(lookups.collect::<Vec<_>>())).await);
-        if self.info.started_empty {
-            if config.has_initialize_expired {
+        if self.info.started_with_empty_disk {
+            if config.has_initialize_deadline_passed {
                 tracing::warn!(
                     "--initialize-until has passed, so this node will not form a cluster. If the ledger is new, extend \
                      the time or repeat `seriatim init`. Otherwise, join the node or restore a backup"
                 );
             }
-            if config.members.is_empty() && !config.initialize {
+            if config.members.is_empty() && !config.may_initialize_cluster {
                 tracing::warn!("without --members, this node cannot check with its peers whether it has lost its disk");
             }
             configured_cluster.admit_empty_node(&transport).await?;
@@ -278,14 +281,14 @@ impl NodeResources {
         runtime.log = Arc::downgrade(&log);
         let dependencies = ReplicaDependencies {
             transport: Arc::new(transport.clone()),
-            link_activity: api.channels().activity.clone(),
+            link_activity: api.channels().link_activity.clone(),
             compute: Arc::clone(&self.compute),
             clock: Arc::clone(&self.clock),
             entropy: Arc::new(OsEntropy),
             log,
             integrity: self.integrity.clone(),
         };
-        let options = replica_options(config, self.gateway.clone(), &self.info, self.key.clone());
+        let options = replica_options(config, self.gateway.clone(), &self.info, self.signing_key.clone());
         let replica = Replica::start(options, dependencies).await.context("the replica failed to start")?;
         api.process_health().watch_directory(&config.data_dir, &[LOG_DIRECTORY, LEDGER_DIRECTORY])?;
         if replica.state().is_private() && config.tls.is_none() {
@@ -298,8 +301,8 @@ impl NodeResources {
         let files = StartupFiles {
             log: runtime.log.clone(),
             key_file: Some(config.key_file.clone()).filter(|path| path.is_file() || !path.exists()),
-            public_key: self.key.party(),
-            tls: config.tls.clone(),
+            public_key: self.signing_key.party(),
+            tls_files: config.tls.clone(),
         };
         self.integrity.watch_startup_files(files, Arc::clone(&self.compute));
         api.track_formation(&replica);
@@ -307,7 +310,7 @@ impl NodeResources {
         drop(seams::tasks::spawn(api.clone().evict_idle_clients()));
         drop(seams::tasks::spawn(api.clone().monitor_progress(replica.clone())));
         drop(seams::tasks::spawn(api.health_monitor().log_changes()));
-        if config.initialize {
+        if config.may_initialize_cluster {
             spawn_cluster_formation(configured_cluster, transport, api.clone(), replica.clone(), &self.info.address);
         }
         Ok(replica)
@@ -377,29 +380,29 @@ fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo
     let first_election_grace = sequencer.election_timeout_max * 2;
     let options = ReplicaOptions {
         identity: info.identity,
-        key,
+        signing_key: key,
         sequencer,
         peers: PeerOptions {
             address: info.address.clone(),
-            is_address_configured: config.advertise.is_some(),
+            is_address_configured: config.advertised_grpc_address.is_some(),
             http_address: info.http_address.clone(),
             configured_members: config.members.as_map().clone(),
             first_election_grace,
         },
         gateway,
-        pool: PoolOptions {
-            addresses: config.validators.as_slice().to_vec(),
-            local_validation_bytes_max: config.local_validation_bytes,
+        validator_pool: PoolOptions {
+            static_validator_addresses: config.validators.as_slice().to_vec(),
+            local_validation_bytes_max: config.local_validation_bytes_max,
             ..PoolOptions::default()
         },
-        validation: ServiceOptions::default(),
-        history_filter_bytes: config.filter_bytes,
-        flush_thresholds: FlushThresholds { row_count: config.flush_rows, ..FlushThresholds::default() },
+        validator_service: ServiceOptions::default(),
+        history_filter_bytes: config.id_filter_bytes_max,
+        flush_thresholds: FlushThresholds { row_count: config.flush_threshold_rows, ..FlushThresholds::default() },
         inline_entry_bytes_max: crate::state_machine::INLINE_ENTRY_BYTES_MAX,
-        protocol_newest: config.protocol_newest,
-        accepted_clock_date_ms: config.confirmed_date_unix_ms,
+        newest_supported_protocol: config.newest_supported_protocol,
+        allowed_clock_jump_date_ms: config.confirmed_date_unix_ms,
         accepted_state_hash: config.accepted_state_hash,
-        expects_governors: config.expects_governors,
+        expects_governors: config.expects_governed_ledger,
         scrub: config.scrub,
         preferred_leaders: config.preferred_leaders.clone(),
     };
@@ -428,7 +431,7 @@ fn sequencer_options(config: &NodeConfig) -> sequencer::SequencerOptions {
     }
     if let Some(bytes) = config.log_bytes_max {
         options.log_bytes_max = bytes;
-        options.log_bytes_keep = bytes / 4;
+        options.log_bytes_after_compaction = bytes / 4;
     }
     options
 }
@@ -450,7 +453,7 @@ fn spawn_cluster_formation(
     replica: Replica,
     address: &Address,
 ) {
-    let single_member = std::iter::once((configured.node, address.clone())).collect();
+    let single_member = std::iter::once((configured.local_node_id, address.clone())).collect();
     let members = if configured.members.is_empty() { single_member } else { configured.members.clone() };
     let configured = ConfiguredCluster { members, ..configured };
     drop(seams::tasks::spawn(async move {

@@ -35,19 +35,23 @@ impl RunningValidator {
     pub async fn start(config: ValidatorConfig) -> anyhow::Result<Self> {
         let key_file = KeyFile {
             path: &config.key_file,
-            accept_lost: config.accept_lost.as_deref(),
+            accept_lost_flag_value: config.accepted_data_loss.as_deref(),
             loss_consequence: "The validator then gets a new key, which you must admit with `seriatim admin add-validator`",
         };
         let key = key_file.open(|| key_file.is_in_inventory())?;
         key_file.add_to_inventory();
         let tasks = TaskGroup::new();
-        let tls = tasks.scope(async { load_tls_identity(config.tls.as_ref(), Role::Validator, config.listen) }).await?;
-        let listeners = Listeners::bind(config.listen, config.http_listen).await?;
+        let tls = tasks
+            .scope(async { load_tls_identity(config.tls.as_ref(), Role::Validator, config.grpc_listen_address) })
+            .await?;
+        let listeners = Listeners::bind(config.grpc_listen_address, config.http_listen_address).await?;
         let (grpc_address, http_address) = listeners.addresses()?;
-        let address = advertised_address(config.advertise.as_deref(), grpc_address)?;
+        let address = advertised_address(config.advertised_grpc_address.as_deref(), grpc_address)?;
         let identity = LedgerIdentity { cluster: ClusterId::of_name(&config.cluster), group: 0 };
-        let mut options =
-            ServiceOptions { wait_per_transaction: config.wait_per_transaction, ..ServiceOptions::default() };
+        let mut options = ServiceOptions {
+            simulated_delay_per_transaction: config.artificial_delay_per_transaction,
+            ..ServiceOptions::default()
+        };
         if let Some(count) = config.concurrent_bundles_max {
             options.concurrent_bundles_max = count;
         }
@@ -58,7 +62,7 @@ impl RunningValidator {
         let announce_status = AnnounceStatus::for_nodes(&nodes);
         let health = HealthMonitor::new(ProcessHealth::new(tls.clone()), {
             let status = announce_status.clone();
-            move |report| report.add_not_ready("validator_unused", status.check_in_use().err())
+            move |report| report.add_not_ready("validator_unused", status.check_accepted_by_any_node().err())
         });
         drop(tasks.spawn(health.clone().log_changes()));
         let router = http::validator_router(&service, health);

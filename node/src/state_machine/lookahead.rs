@@ -108,7 +108,7 @@ impl Lookahead {
         if !preparation.is_done {
             let prepare = || {
                 run_parallel_if_large(&*self.compute, entry.bytes.len(), |threads| {
-                    self.state.prepare(threads, &entry.bytes)
+                    self.state.prepare_bundle(threads, &entry.bytes)
                 })
             };
             *preparation = EntryPreparation { is_done: true, result: Stage::Prepare.measure(prepare) };

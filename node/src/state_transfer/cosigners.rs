@@ -21,7 +21,7 @@ const ADDRESS_DISCOVERY_ROUNDS_MAX: usize = 3;
 
 pub(super) struct Cosigners {
     /// The other nodes that may co-sign, with their keys if known.
-    pub(super) trusted_nodes: BTreeMap<NodeId, Option<Party>>,
+    pub(super) trusted_keys_by_node: BTreeMap<NodeId, Option<Party>>,
     /// The nodes that responded and reported a governed ledger, whether or not they are trusted.
     pub(super) reachable_nodes: BTreeMap<NodeId, Address>,
     /// The reachable nodes that cannot co-sign, because their applied index persistently differs from the leader's.
@@ -32,7 +32,7 @@ impl Cosigners {
     pub(super) fn available_count(&self) -> usize {
         self.reachable_nodes
             .keys()
-            .filter(|node| self.trusted_nodes.contains_key(node) && !self.out_of_sync_nodes.contains(node))
+            .filter(|node| self.trusted_keys_by_node.contains_key(node) && !self.out_of_sync_nodes.contains(node))
             .count()
     }
 }
@@ -52,13 +52,13 @@ impl StateFetcher {
         loop {
             tried.extend(untried_addresses.iter().cloned());
             untried_addresses.extend(reachable.clone());
-            let request = StateRequest::Members { first_change: status.changes + 1 };
+            let request = StateRequest::GetMembers { first_signed_change_number: status.changes + 1 };
             let responses =
                 join_all(untried_addresses.iter().map(|(node, address)| self.send_request(*node, address, request)))
                     .await;
             let (before, mut hints) = (status.clone(), BTreeSet::new());
             for ((node, address), response) in untried_addresses.into_iter().zip(responses) {
-                let Some(StateResponse::Members { addresses, changes }) = response else { continue };
+                let Some(StateResponse::Members { addresses, signed_changes: changes }) = response else { continue };
                 reachable.insert(node, address);
                 hints.extend(
                     BTreeMap::from_iter(addresses).into_iter().map(|(node, address)| (node, Address::new(address))),
@@ -66,7 +66,7 @@ impl StateFetcher {
                 status =
                     std::cmp::max_by_key(status, apply_signed_changes(before.clone(), &changes), |it| it.head.epoch);
             }
-            let trusted_nodes = self.trusted_nodes(&status);
+            let trusted_nodes = self.trusted_keys_by_node(&status);
             let is_sought = |node: &NodeId| {
                 (trusted_nodes.contains_key(node) || *node == goal.supplier) && !reachable.contains_key(node)
             };
@@ -83,17 +83,21 @@ impl StateFetcher {
                     untried_addresses = guesses.filter(|guess| needs_more && !tried.contains(guess)).collect();
                 }
                 if untried_addresses.is_empty() || hint_rounds > ADDRESS_DISCOVERY_ROUNDS_MAX {
-                    return Cosigners { trusted_nodes, reachable_nodes: reachable, out_of_sync_nodes: BTreeSet::new() };
+                    return Cosigners {
+                        trusted_keys_by_node: trusted_nodes,
+                        reachable_nodes: reachable,
+                        out_of_sync_nodes: BTreeSet::new(),
+                    };
                 }
             }
         }
     }
 
-    fn trusted_nodes(&self, status: &GovernanceStatus) -> BTreeMap<NodeId, Option<Party>> {
+    fn trusted_keys_by_node(&self, status: &GovernanceStatus) -> BTreeMap<NodeId, Option<Party>> {
         let mut trusted: BTreeMap<_, _> = if status.settings.has_governors() {
             status.settings.voters.iter().map(|(node, key)| (*node, Some(*key))).collect()
         } else {
-            let keys = &self.peers.applied_cluster().keys;
+            let keys = &self.peers.applied_cluster().keys_by_node;
             self.peers.known_addresses().into_iter().map(|(node, _)| (node, keys.get(&node).copied())).collect()
         };
         trusted.remove(&self.peers.id());

@@ -125,7 +125,11 @@ impl StateFetcher {
             let mut responses = FuturesUnordered::new();
             for (position, (node, address)) in sources.iter().cloned().enumerate() {
                 responses.push(async move {
-                    (position, self.send_request(node, &address, StateRequest::ChunkList { index, part }).await)
+                    (
+                        position,
+                        self.send_request(node, &address, StateRequest::GetChunkList { export_log_index: index, part })
+                            .await,
+                    )
                 });
             }
             while let Some((position, response)) = responses.next().await {
@@ -170,7 +174,16 @@ impl StateFetcher {
         let (length, mut chunk) = (|bytes: &[u8]| saturating::to_u64(bytes.len()), Vec::new());
         while length(&chunk) < entry.length.min(CHUNK_BYTES_MAX) {
             match self
-                .send_request(*node, address, StateRequest::Chunk { index, part, number, offset: length(&chunk) })
+                .send_request(
+                    *node,
+                    address,
+                    StateRequest::GetChunk {
+                        export_log_index: index,
+                        part,
+                        chunk_index: number,
+                        offset: length(&chunk),
+                    },
+                )
                 .await
             {
                 Some(StateResponse::ChunkPiece(piece)) if !piece.is_empty() => chunk.extend(piece),

@@ -26,7 +26,7 @@ pub(super) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 const HASHING_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a member and the leader to reach the same applied index. They may never do so if the member
 /// also needs a state transfer, or if no entry can commit without this node.
-const INDEX_MISMATCH_TIMEOUT: Duration = Duration::from_secs(3);
+const APPLIED_INDEX_MISMATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between log messages about a pending or running state transfer.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -51,7 +51,7 @@ pub(crate) struct FetchParameters {
     pub(crate) supplier: NodeId,
     pub(crate) is_supplier_leader: bool,
     /// The index of a log entry that the fetched state must include.
-    pub(crate) index_min: u64,
+    pub(crate) log_index_min: u64,
     /// Possible addresses of the members. Being listed here does not make a node trusted.
     pub(crate) members: Members,
     pub(crate) is_repair: bool,
@@ -61,8 +61,8 @@ impl FetchParameters {
     /// Returns the log index of the offered export, unless it is too old for a repair. In a running replica, Raft
     /// itself rejects a state that is too old.
     const fn usable_export_index(&self, response: &StateResponse) -> Option<u64> {
-        let StateResponse::ExportReady { index } = *response else { return None };
-        if self.is_repair && index < self.index_min { None } else { Some(index) }
+        let StateResponse::ExportReady { export_log_index: index } = *response else { return None };
+        if self.is_repair && index < self.log_index_min { None } else { Some(index) }
     }
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct DownloadableState {
 }
 
 impl DownloadableState {
-    pub(crate) fn sources(&self) -> &[NodeId] {
+    pub(crate) fn source_nodes(&self) -> &[NodeId] {
         self.plan.get(&StatePart::Ledger).map_or(&[], |(_, nodes)| nodes)
     }
 }
@@ -96,24 +96,24 @@ struct SignaturePoll {
 pub(crate) struct FetchProgress {
     /// The number of attempts to fetch from a single supplier, excluding attempts that only waited for its hashes.
     attempt_count: usize,
-    is_hashing: bool,
+    are_peers_hashing: bool,
     /// The lowest log index of a state export that this node will accept. It is raised to skip an export that too few
     /// members can co-sign.
-    index_min: u64,
+    export_log_index_min: u64,
     /// The members that cannot co-sign the last state export, because they applied later entries without creating it.
     members_that_missed_export: BTreeSet<NodeId>,
-    applied_index_gaps: BTreeMap<NodeId, AppliedIndexGap>,
+    index_mismatches_by_node: BTreeMap<NodeId, AppliedIndexMismatch>,
 }
 
 /// Records that a member and the leader have applied the log up to different indexes, so they cannot co-sign the same
 /// state.
 #[derive(Debug)]
-struct AppliedIndexGap {
+struct AppliedIndexMismatch {
     /// The log index that either the member or the leader has not reached.
-    index: u64,
+    unreached_log_index: u64,
     /// Whether the member has applied more entries than the leader. This can happen after an election, because a new
     /// leader learns of its predecessor's last commits only once it commits an entry itself.
-    is_ahead: bool,
+    is_ahead_of_leader: bool,
     detected_at: Instant,
 }
 
@@ -123,24 +123,24 @@ impl FetchProgress {
     }
 
     /// Returns whether the last fetch attempt ended while members were still hashing their state, and resets that flag.
-    pub(crate) fn take_hashing_flag(&mut self) -> bool {
-        std::mem::take(&mut self.is_hashing)
+    pub(crate) fn take_peers_hashing_flag(&mut self) -> bool {
+        std::mem::take(&mut self.are_peers_hashing)
     }
 
     /// Records a poll in which too few members co-signed the export at `index`.
     fn record_failed_poll(&mut self, poll: &SignaturePoll, leader: NodeId, index: u64, has_enough_cosigners: bool) {
-        self.is_hashing = !poll.hashing_nodes.is_empty();
+        self.are_peers_hashing = !poll.hashing_nodes.is_empty();
         if has_enough_cosigners && poll.hashing_nodes.is_empty() {
             self.members_that_missed_export =
                 poll.nodes_without_export.iter().copied().filter(|node| *node != leader).collect();
             if !self.members_that_missed_export.is_empty() {
-                self.index_min = index.saturating_add(1);
+                self.export_log_index_min = index.saturating_add(1);
             }
         }
         for node in &poll.lagging_nodes {
-            self.applied_index_gaps.entry(*node).or_insert(AppliedIndexGap {
-                index,
-                is_ahead: false,
+            self.index_mismatches_by_node.entry(*node).or_insert(AppliedIndexMismatch {
+                unreached_log_index: index,
+                is_ahead_of_leader: false,
                 detected_at: Instant::now(),
             });
         }
@@ -148,11 +148,11 @@ impl FetchProgress {
 
     /// Records that the leader cannot create a newer export, so that the older export is tried again.
     fn record_no_newer_export(&mut self) {
-        let index = std::mem::take(&mut self.index_min);
+        let index = std::mem::take(&mut self.export_log_index_min);
         for node in std::mem::take(&mut self.members_that_missed_export) {
-            self.applied_index_gaps.entry(node).or_insert(AppliedIndexGap {
-                index,
-                is_ahead: true,
+            self.index_mismatches_by_node.entry(node).or_insert(AppliedIndexMismatch {
+                unreached_log_index: index,
+                is_ahead_of_leader: true,
                 detected_at: Instant::now(),
             });
         }
@@ -194,11 +194,15 @@ impl StateFetcher {
         let (mut cosigners, leader) = (self.find_cosigners(goal).await, goal.supplier);
         cosigners.out_of_sync_nodes = self.find_out_of_sync_members(&cosigners, leader, progress).await;
         let has_enough_cosigners = cosigners.available_count() >= COSIGNERS_MIN;
-        let index_min = if has_enough_cosigners { goal.index_min.max(progress.index_min) } else { goal.index_min };
+        let index_min = if has_enough_cosigners {
+            goal.log_index_min.max(progress.export_log_index_min)
+        } else {
+            goal.log_index_min
+        };
         let request = match has_enough_cosigners {
-            true if goal.is_supplier_leader => StateRequest::ExportOnAllMembers { index_min },
+            true if goal.is_supplier_leader => StateRequest::ExportOnAllMembers { log_index_min: index_min },
             false if !goal.is_repair => StateRequest::ExportOfferedSnapshot,
-            true | false => StateRequest::ExportCurrentState { index_min },
+            true | false => StateRequest::ExportCurrentState { log_index_min: index_min },
         };
         let supplier =
             if goal.is_supplier_leader { format!("the leader, node {leader},") } else { format!("node {leader}") };
@@ -233,18 +237,19 @@ impl StateFetcher {
         goal: &FetchParameters,
         progress: &mut FetchProgress,
     ) -> Result<DownloadableState, String> {
-        let (node, index_min) = (goal.supplier, goal.index_min);
+        let (node, index_min) = (goal.supplier, goal.log_index_min);
         let no_export = || format!("node {node} has not copied its state; see its log for the cause");
         progress.attempt_count += 1;
         let address = goal.members.address(node).ok_or_else(no_export)?;
-        let response = self.send_request(node, address, StateRequest::ExportCurrentState { index_min }).await;
+        let response =
+            self.send_request(node, address, StateRequest::ExportCurrentState { log_index_min: index_min }).await;
         let index = response.and_then(|response| goal.usable_export_index(&response)).ok_or_else(no_export)?;
         let reachable_nodes = BTreeMap::from([(node, address.clone())]);
         let cosigners =
-            Cosigners { trusted_nodes: BTreeMap::new(), reachable_nodes, out_of_sync_nodes: BTreeSet::new() };
+            Cosigners { trusted_keys_by_node: BTreeMap::new(), reachable_nodes, out_of_sync_nodes: BTreeSet::new() };
         let poll = self.poll_while_hashing(&cosigners, node, index, &|poll| poll.leader_plan(node)).await;
         if !poll.hashing_nodes.is_empty() {
-            (progress.attempt_count, progress.is_hashing) = (progress.attempt_count - 1, true);
+            (progress.attempt_count, progress.are_peers_hashing) = (progress.attempt_count - 1, true);
             return Err(format!("node {node} is verifying its own copy of the state"));
         }
         Ok(DownloadableState {
@@ -274,27 +279,32 @@ impl StateFetcher {
         }
     }
 
-    /// Returns the members whose applied index has differed from the leader's for at least [`INDEX_MISMATCH_TIMEOUT`],
-    /// and stops tracking members that are back in sync.
+    /// Returns the members whose applied index has differed from the leader's for at least
+    /// [`APPLIED_INDEX_MISMATCH_TIMEOUT`], and stops tracking members that are back in sync.
     async fn find_out_of_sync_members(
         &self,
         cosigners: &Cosigners,
         leader: NodeId,
         progress: &mut FetchProgress,
     ) -> BTreeSet<NodeId> {
-        for (node, gap) in std::mem::take(&mut progress.applied_index_gaps) {
-            let lagging_node = if gap.is_ahead { leader } else { node };
+        for (node, gap) in std::mem::take(&mut progress.index_mismatches_by_node) {
+            let lagging_node = if gap.is_ahead_of_leader { leader } else { node };
             if let Some(address) = cosigners.reachable_nodes.get(&lagging_node)
-                && let Some(StateResponse::Behind) =
-                    self.send_request(lagging_node, address, StateRequest::SignedHashes { index: gap.index }).await
+                && let Some(StateResponse::EntryNotYetApplied) = self
+                    .send_request(
+                        lagging_node,
+                        address,
+                        StateRequest::GetSignedHashes { export_log_index: gap.unreached_log_index },
+                    )
+                    .await
             {
-                progress.applied_index_gaps.insert(node, gap);
+                progress.index_mismatches_by_node.insert(node, gap);
             }
         }
         progress
-            .applied_index_gaps
+            .index_mismatches_by_node
             .iter()
-            .filter(|(_, gap)| gap.detected_at.elapsed() >= INDEX_MISMATCH_TIMEOUT)
+            .filter(|(_, gap)| gap.detected_at.elapsed() >= APPLIED_INDEX_MISMATCH_TIMEOUT)
             .map(|(node, _)| *node)
             .collect()
     }
@@ -303,9 +313,12 @@ impl StateFetcher {
         let polled_members = cosigners
             .reachable_nodes
             .iter()
-            .filter(|(node, _)| **node == leader || cosigners.trusted_nodes.contains_key(node));
+            .filter(|(node, _)| **node == leader || cosigners.trusted_keys_by_node.contains_key(node));
         let request_hashes = async |(node, address): (&NodeId, &Address)| {
-            (*node, self.send_request(*node, address, StateRequest::SignedHashes { index }).await)
+            (
+                *node,
+                self.send_request(*node, address, StateRequest::GetSignedHashes { export_log_index: index }).await,
+            )
         };
         let mut poll = SignaturePoll::default();
         let mut calls = Vec::new();
@@ -319,8 +332,8 @@ impl StateFetcher {
                 {
                     poll.add(node, signed_hashes, cosigners, leader);
                 }
-                Some(StateResponse::Hashing) => drop(poll.hashing_nodes.insert(node)),
-                Some(StateResponse::Behind) => drop(poll.lagging_nodes.insert(node)),
+                Some(StateResponse::HashingInProgress) => drop(poll.hashing_nodes.insert(node)),
+                Some(StateResponse::EntryNotYetApplied) => drop(poll.lagging_nodes.insert(node)),
                 Some(StateResponse::NotFound) => drop(poll.nodes_without_export.insert(node)),
                 Some(_) | None => {}
             }
@@ -331,12 +344,14 @@ impl StateFetcher {
 
 impl SignaturePoll {
     fn add(&mut self, node: NodeId, signed_hashes: SignedStateHashes, cosigners: &Cosigners, leader: NodeId) {
-        let is_trusted =
-            cosigners.trusted_nodes.get(&node).is_some_and(|key| key.is_none_or(|key| key == signed_hashes.key));
+        let is_trusted = cosigners
+            .trusted_keys_by_node
+            .get(&node)
+            .is_some_and(|key| key.is_none_or(|key| key == signed_hashes.signer));
         if node == leader {
             self.leader_hashes = Some(signed_hashes.clone());
         }
-        if is_trusted && self.trusted_hashes.values().all(|other| other.key != signed_hashes.key) {
+        if is_trusted && self.trusted_hashes.values().all(|other| other.signer != signed_hashes.signer) {
             self.trusted_hashes.insert(node, signed_hashes);
         }
     }
@@ -358,7 +373,7 @@ impl SignaturePoll {
         };
         let plan: FetchPlan = StatePart::ALL.into_iter().filter_map(cosigned_part).collect();
         let is_settled =
-            |part: &StatePart| plan.contains_key(part) || (part.is_index() && self.hashing_nodes.is_empty());
+            |part: &StatePart| plan.contains_key(part) || (part.is_lookup_index() && self.hashing_nodes.is_empty());
         StatePart::ALL.iter().all(is_settled).then_some(plan)
     }
 
@@ -384,7 +399,7 @@ impl SignaturePoll {
             ),
         };
         let (signers, trusted) =
-            (Vec::from_iter(self.trusted_hashes.keys()), Vec::from_iter(cosigners.trusted_nodes.keys()));
+            (Vec::from_iter(self.trusted_hashes.keys()), Vec::from_iter(cosigners.trusted_keys_by_node.keys()));
         if signers.len() >= COSIGNERS_MIN && self.has_conflicting_hashes() {
             return format!(
                 "nodes {signers:?} signed different states after log entry {index}. One of them is faulty, or its \

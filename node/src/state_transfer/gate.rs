@@ -17,7 +17,7 @@ use sequencer::StateOffer;
 use tokio::time::Instant;
 
 use super::StateTransfer;
-use super::messages::{GOVERNED_QUERY, STATE_TRANSFER_PREFIX, StateResponse};
+use super::messages::{GOVERNANCE_QUERY_MESSAGE, STATE_TRANSFER_PREFIX, StateResponse};
 use crate::handshake::HANDSHAKE_TIMEOUT;
 
 /// How long this node caches the members' response that the ledger has no governors.
@@ -28,7 +28,7 @@ impl StateTransfer {
     pub(crate) async fn admit_raft_call(self: &Arc<Self>, method: Method, body: &Bytes) -> Result<(), CallError> {
         let offer = if method == Method::RaftSnapshotChunk {
             // Also refuse the remaining chunks of a snapshot whose transfer began before the ledger had governors.
-            if StateOffer::continues_transfer(body)
+            if StateOffer::is_snapshot_continuation(body)
                 && self.has_governors()
                 && !is_injected(InjectedBug::SnapshotNotCosigned)
             {
@@ -53,7 +53,7 @@ impl StateTransfer {
 
     /// Admits a stream of log entries, unless this node is still waiting for its first co-signed state.
     pub(crate) async fn admit_stream(self: &Arc<Self>, mut stream: Duplex) -> Option<Duplex> {
-        if !self.awaits_first_state().await {
+        if !self.needs_initial_cosigned_state().await {
             return Some(stream);
         }
         let (offer, _) = StateOffer::from_append(&crate::network::next_message(&mut stream).await?.ok()?)?;
@@ -66,15 +66,15 @@ impl StateTransfer {
     }
 
     /// Whether this node is empty and must wait for a co-signed state. Accepting log entries would bypass that check.
-    pub(crate) async fn awaits_first_state(self: &Arc<Self>) -> bool {
+    pub(crate) async fn needs_initial_cosigned_state(self: &Arc<Self>) -> bool {
         self.is_node_empty() && self.requires_cosigned_state().await
     }
 
-    /// Builds the response to [`GOVERNED_QUERY`].
+    /// Builds the response to [`GOVERNANCE_QUERY_MESSAGE`].
     pub(crate) fn governance_query_response(&self) -> Bytes {
         let cluster = self.dependencies.state.identity().cluster;
         STATE_TRANSFER_PREFIX.encode(&if self.has_governors() {
-            StateResponse::Governed(cluster)
+            StateResponse::LedgerHasGovernors(cluster)
         } else {
             StateResponse::NotFound
         })
@@ -85,7 +85,8 @@ impl StateTransfer {
     }
 
     fn is_node_empty(&self) -> bool {
-        self.dependencies.peers.log_end() == 0 && self.dependencies.sequencer.watch_applied().borrow().is_none()
+        self.dependencies.peers.log_end_index() == 0
+            && self.dependencies.sequencer.watch_applied_index().borrow().is_none()
     }
 
     /// Whether this node accepts only a co-signed state, which is the case if this node or any trusted member knows
@@ -104,7 +105,7 @@ impl StateTransfer {
         // is unresponsive.
         let state_transfer = Arc::clone(self);
         let query = seams::tasks::spawn(async move {
-            let mut cache = state_transfer.governance_query_cache.lock().await;
+            let mut cache = state_transfer.cached_is_governed.lock().await;
             if let Some((_, is_governed)) =
                 cache.filter(|(at, is_governed)| *is_governed || at.elapsed() < UNGOVERNED_CACHE_DURATION)
             {
@@ -119,7 +120,7 @@ impl StateTransfer {
 
     async fn any_peer_reports_governors(&self) -> bool {
         let query = |(node, at)| {
-            let query = Bytes::from_static(GOVERNED_QUERY);
+            let query = Bytes::from_static(GOVERNANCE_QUERY_MESSAGE);
             self.dependencies.transport.call_node(node, &at, Method::Status, query, HANDSHAKE_TIMEOUT)
         };
         let mut responses: FuturesUnordered<_> =
@@ -127,7 +128,7 @@ impl StateTransfer {
         let local_cluster = self.dependencies.state.identity().cluster;
         while let Some(response) = responses.next().await {
             let response = response.ok().and_then(|response| STATE_TRANSFER_PREFIX.decode(&response));
-            if matches!(response, Some(StateResponse::Governed(cluster)) if cluster == local_cluster) {
+            if matches!(response, Some(StateResponse::LedgerHasGovernors(cluster)) if cluster == local_cluster) {
                 return true;
             }
         }

@@ -37,7 +37,7 @@ impl StateTransfer {
         let goal = FetchParameters {
             supplier: offer.leader(),
             is_supplier_leader: true,
-            index_min: offer.index,
+            log_index_min: offer.last_log_index,
             members: offer.members.clone(),
             is_repair: false,
         };
@@ -52,7 +52,7 @@ impl StateTransfer {
         let (offer, index) = (self.pending_state_offer().unwrap_or_else(|| offer.clone()), position.last_entry.index);
         let install_result = sequencer.install_fetched_state(&offer, &position, Box::new(import)).await;
         install_result.map_err(|reason| format!("the state at log entry {index} was not installed: {reason}"))?;
-        tracing::info!(index, vouchers = ?remote_state.sources(), "installed a verified copy of the state");
+        tracing::info!(index, vouchers = ?remote_state.source_nodes(), "installed a verified copy of the state");
         Ok(())
     }
 }

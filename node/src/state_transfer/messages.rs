@@ -22,54 +22,55 @@ pub(super) const CHUNK_PIECE_BYTES_MAX: usize = 4 << 20;
 /// The request that asks whether a node's ledger has governors. It is sent without an envelope (identity header).
 /// Otherwise a fake leader could give an empty node a false cluster identity, and the real members would refuse the
 /// request.
-pub const GOVERNED_QUERY: &[u8] = b"\xffgoverned?\x01";
+pub const GOVERNANCE_QUERY_MESSAGE: &[u8] = b"\xffgoverned?\x01";
 
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
 pub(crate) enum StateRequest {
-    /// Requests the members' addresses, and the signed changes starting at `first_change`.
-    Members {
-        first_change: u64,
+    /// Requests the members' addresses, and the signed changes starting at `first_signed_change_number`.
+    GetMembers {
+        first_signed_change_number: u64,
     },
-    /// Asks the leader to have all members export the same state, at log index `index_min` or later.
+    /// Asks the leader to have all members export the same state, at log index `log_index_min` or later.
     ExportOnAllMembers {
-        index_min: u64,
+        log_index_min: u64,
     },
     /// Asks the leader to export the state in the Raft snapshot that it tried to send.
     ExportOfferedSnapshot,
-    SignedHashes {
-        index: u64,
+    GetSignedHashes {
+        export_log_index: u64,
     },
-    ChunkList {
-        index: u64,
+    GetChunkList {
+        export_log_index: u64,
         part: StatePart,
     },
-    Chunk {
-        index: u64,
+    GetChunk {
+        export_log_index: u64,
         part: StatePart,
-        number: u64,
+        chunk_index: u64,
         offset: u64,
     },
-    /// Asks any member to export its own state, at log index `index_min` or later. The ledger need not have governors.
+    /// Asks any member to export its own state, at log index `log_index_min` or later. The ledger need not have
+    /// governors.
     ExportCurrentState {
-        index_min: u64,
+        log_index_min: u64,
     },
 }
 
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(super) enum StateResponse {
     /// The node's ledger, identified by this id, has governors.
-    Governed(ClusterId),
+    LedgerHasGovernors(ClusterId),
     Members {
         addresses: Vec<(NodeId, String)>,
-        changes: Vec<SignedChange>,
+        signed_changes: Vec<SignedChange>,
     },
     ExportReady {
-        index: u64,
+        export_log_index: u64,
     },
     SignedHashes(SignedStateHashes),
     /// The node has not applied the requested log entry yet.
-    Behind,
-    Hashing,
+    EntryNotYetApplied,
+    HashingInProgress,
     ChunkList(ChunkList),
     ChunkPiece(Vec<u8>),
     /// The node does not have the requested data.
@@ -80,19 +81,23 @@ pub(super) enum StateResponse {
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(super) struct SignedStateHashes {
     pub(super) hashes: StateHashes,
-    pub(super) key: Party,
+    pub(super) signer: Party,
     signature: Signature,
 }
 
 impl SignedStateHashes {
     pub(super) fn sign(subject: (ClusterId, NodeId, u64), hashes: StateHashes, key: &SigningKey) -> Self {
-        Self { signature: key.sign(&signing_message(subject, &hashes)), key: key.party(), hashes }
+        Self { signature: key.sign(&signing_message(subject, &hashes)), signer: key.party(), hashes }
     }
 
     /// Whether the signature is valid for the given ledger, node and log index.
     pub(super) fn is_valid_for(&self, subject: (ClusterId, NodeId, u64)) -> bool {
-        SignatureClaim { signer: self.key, message: signing_message(subject, &self.hashes), signature: self.signature }
-            .holds()
+        SignatureClaim {
+            signer: self.signer,
+            message: signing_message(subject, &self.hashes),
+            signature: self.signature,
+        }
+        .holds()
     }
 }
 
@@ -103,14 +108,14 @@ fn signing_message(subject: (ClusterId, NodeId, u64), hashes: &StateHashes) -> [
 impl StateRequest {
     const fn timeout(self) -> Duration {
         match self {
-            Self::Members { .. } | Self::SignedHashes { .. } => crate::handshake::HANDSHAKE_TIMEOUT,
+            Self::GetMembers { .. } | Self::GetSignedHashes { .. } => crate::handshake::HANDSHAKE_TIMEOUT,
             // This timeout limits the delay caused by a lost call. An export that takes longer continues, and a later
             // call finds it.
             Self::ExportOnAllMembers { .. }
             | Self::ExportOfferedSnapshot
             | Self::ExportCurrentState { .. }
-            | Self::ChunkList { .. }
-            | Self::Chunk { .. } => TRANSFER_TIMEOUT,
+            | Self::GetChunkList { .. }
+            | Self::GetChunk { .. } => TRANSFER_TIMEOUT,
         }
     }
 }

@@ -28,7 +28,7 @@ impl StateTransfer {
         let is_served = |request: &StateRequest| {
             let needs_governors = matches!(
                 request,
-                StateRequest::Members { .. }
+                StateRequest::GetMembers { .. }
                     | StateRequest::ExportOnAllMembers { .. }
                     | StateRequest::ExportOfferedSnapshot
             );
@@ -39,15 +39,19 @@ impl StateTransfer {
         };
         *self.last_request_at.lock() = Instant::now();
         let response = match request {
-            StateRequest::Members { first_change } => self.members_response(first_change).await,
-            StateRequest::ExportOnAllMembers { index_min } => self.export_on_all_members(index_min).await,
+            StateRequest::GetMembers { first_signed_change_number: first_change } => {
+                self.members_response(first_change).await
+            }
+            StateRequest::ExportOnAllMembers { log_index_min: index_min } => {
+                self.export_on_all_members(index_min).await
+            }
             StateRequest::ExportOfferedSnapshot => self.export_offered_snapshot().await,
-            StateRequest::ExportCurrentState { index_min } => self.export_current_state(index_min).await,
-            StateRequest::SignedHashes { index } => self.signed_hashes(index).await,
-            StateRequest::ChunkList { index, part } => {
+            StateRequest::ExportCurrentState { log_index_min: index_min } => self.export_current_state(index_min).await,
+            StateRequest::GetSignedHashes { export_log_index: index } => self.signed_hashes(index).await,
+            StateRequest::GetChunkList { export_log_index: index, part } => {
                 Ok(self.export_at(index).and_then(|export| export.chunks(part)).map(StateResponse::ChunkList))
             }
-            StateRequest::Chunk { index, part, number, offset } => {
+            StateRequest::GetChunk { export_log_index: index, part, chunk_index: number, offset } => {
                 self.read_chunk_piece(index, part, number, offset).await
             }
         };
@@ -60,7 +64,7 @@ impl StateTransfer {
         loop {
             sleep(EXPORT_IDLE_TIMEOUT).await;
             if self.last_request_at.lock().elapsed() >= EXPORT_IDLE_TIMEOUT
-                && !self.dependencies.state.exports().is_empty()
+                && !self.dependencies.state.retained_exports().is_empty()
             {
                 self.with_state(LedgerState::drop_exports).await;
             }
@@ -73,7 +77,7 @@ impl StateTransfer {
             members.all().filter_map(|(node, _)| Some((node, self.dependencies.peers.address_of(node)?.to_string())));
         let addresses = found.collect();
         let changes = self.with_state(move |state| state.signed_changes(first_change, SIGNED_CHANGES_MAX)).await?;
-        Ok(Some(StateResponse::Members { addresses, changes }))
+        Ok(Some(StateResponse::Members { addresses, signed_changes: changes }))
     }
 
     /// Returns the newest state export, at `index_min` or later, whose subsequent log entries are still retained. If
@@ -82,7 +86,11 @@ impl StateTransfer {
         let (sequencer, state) = (&self.dependencies.sequencer, &self.dependencies.state);
         let mut last_proposed_at = self.last_export_proposed_at.lock().await;
         let usable_export_index = || {
-            let newest = state.exports().iter().filter_map(|export| decode_applied_index(export.position())).max();
+            let newest = state
+                .retained_exports()
+                .iter()
+                .filter_map(|export| decode_applied_index(export.applied_raft_position()))
+                .max();
             newest.filter(|index| *index >= index_min && Some(*index) >= sequencer.status().purged_index)
         };
         self.with_state(LedgerState::await_export).await?;
@@ -103,7 +111,7 @@ impl StateTransfer {
             }
             self.with_state(LedgerState::await_export).await?;
         }
-        Ok(usable_export_index().map(|index| StateResponse::ExportReady { index }))
+        Ok(usable_export_index().map(|index| StateResponse::ExportReady { export_log_index: index }))
     }
 
     async fn export_offered_snapshot(&self) -> Result<Option<StateResponse>, StateFault> {
@@ -113,25 +121,33 @@ impl StateTransfer {
         if self.export_at(index).is_none() {
             self.with_state(move |state| state.export_snapshot(&*snapshot)).await?;
         }
-        Ok(Some(StateResponse::ExportReady { index }))
+        Ok(Some(StateResponse::ExportReady { export_log_index: index }))
     }
 
     /// Returns an export of this node's state at `index_min` or later. An existing export is preferred, because it may
     /// be hashed already.
     async fn export_current_state(&self, index_min: u64) -> Result<Option<StateResponse>, StateFault> {
         let (_preparing, state) = (self.last_export_proposed_at.lock().await, &self.dependencies.state);
-        let newest = || state.exports().iter().filter_map(|export| decode_applied_index(export.position())).max();
-        if newest() < Some(index_min) && decode_applied_index(state.position()) >= Some(index_min) {
-            self.with_state(LedgerState::export_current).await?;
+        let newest = || {
+            state
+                .retained_exports()
+                .iter()
+                .filter_map(|export| decode_applied_index(export.applied_raft_position()))
+                .max()
+        };
+        if newest() < Some(index_min) && decode_applied_index(state.applied_raft_position()) >= Some(index_min) {
+            self.with_state(LedgerState::export_current_state).await?;
         }
-        Ok(newest().filter(|index| *index >= index_min).map(|index| StateResponse::ExportReady { index }))
+        Ok(newest()
+            .filter(|index| *index >= index_min)
+            .map(|index| StateResponse::ExportReady { export_log_index: index }))
     }
 
     async fn signed_hashes(self: &Arc<Self>, index: u64) -> Result<Option<StateResponse>, StateFault> {
         let state = &self.dependencies.state;
-        let applied_index = decode_applied_index(state.position());
+        let applied_index = decode_applied_index(state.applied_raft_position());
         if applied_index < Some(index) {
-            return Ok(Some(StateResponse::Behind));
+            return Ok(Some(StateResponse::EntryNotYetApplied));
         }
         if self.export_at(index).is_none() {
             self.with_state(LedgerState::await_export).await?;
@@ -145,7 +161,7 @@ impl StateTransfer {
             if self.exports_being_hashed.lock().insert(index) {
                 drop(seams::tasks::spawn(Arc::clone(self).hash_export(index)));
             }
-            return Ok(Some(StateResponse::Hashing));
+            return Ok(Some(StateResponse::HashingInProgress));
         };
         let subject = (state.identity().cluster, self.dependencies.sequencer.id(), index);
         Ok(Some(StateResponse::SignedHashes(SignedStateHashes::sign(subject, hashes, &self.dependencies.key))))
@@ -156,9 +172,10 @@ impl StateTransfer {
     async fn hash_export(self: Arc<Self>, index: u64) {
         tracing::info!(index, "hashing a copy of the state for another node");
         while let Some(export) = self.export_at(index).filter(|export| export.hashes().is_none()) {
-            if let Err(fault) =
-                offload(&*self.dependencies.compute, move || Priority::Background.run(|| export.advance_hashing()))
-                    .await
+            if let Err(fault) = offload(&*self.dependencies.compute, move || {
+                Priority::Background.run(|| export.advance_chunk_hashing())
+            })
+            .await
             {
                 self.handle_serve_fault(&fault);
                 break;
@@ -190,7 +207,7 @@ impl StateTransfer {
     /// corruption is repaired and disk space may be freed.
     fn handle_serve_fault(&self, fault: &StateFault) {
         tracing::warn!(%fault, "this node cannot send its state to a peer");
-        if matches!(fault, StateFault::Storage(StorageFault::Stopped)) {
+        if matches!(fault, StateFault::Storage(StorageFault::EngineClosed)) {
             self.fatal_fault.send_replace(Some(fault.into()));
         }
     }
@@ -198,9 +215,9 @@ impl StateTransfer {
     fn export_at(&self, index: u64) -> Option<Arc<StateExport>> {
         self.dependencies
             .state
-            .exports()
+            .retained_exports()
             .into_iter()
-            .find(|export| decode_applied_index(export.position()) == Some(index))
+            .find(|export| decode_applied_index(export.applied_raft_position()) == Some(index))
     }
 }
 

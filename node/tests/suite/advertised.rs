@@ -15,7 +15,7 @@ fn listening_address(cluster: &TestCluster, node: u64) -> SocketAddr {
 
 async fn restart(cluster: &mut TestCluster, node: u64, advertise: Option<SocketAddr>) {
     cluster.stop_node(node).await;
-    cluster.spawn_node_with(node, |config| config.advertise = advertise.map(|it| it.to_string())).await;
+    cluster.spawn_node_with(node, |config| config.advertised_grpc_address = advertise.map(|it| it.to_string())).await;
     wait_until_ready(cluster.node(node)).await;
 }
 

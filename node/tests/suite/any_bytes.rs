@@ -16,7 +16,7 @@ use prost::Message;
 use proto::{Problem, wire};
 use seams::{Address, Clock, SystemClock};
 use serde_json::json;
-use storage::record::seal;
+use storage::record::encode_with_checksum;
 use validator::message::{Announcement, ValidateReply, ValidateRequest};
 
 use crate::support::{asset, key};
@@ -65,7 +65,7 @@ fn storage_samples() -> Vec<Vec<u8>> {
     let directory = tempfile::tempdir().unwrap();
     let kv = storage::RocksKv::open(directory.path(), b"test", storage::KvOptions::default()).unwrap();
     let snapshot = storage::KvStore::checkpoint(&kv, Bytes::from_static(b"label"), Box::new(|| ())).unwrap();
-    vec![seal(7, b"settlement"), snapshot.manifest().encode()]
+    vec![encode_with_checksum(7, b"settlement"), snapshot.manifest().encode()]
 }
 
 fn peer_message_samples() -> Vec<Vec<u8>> {

@@ -95,7 +95,11 @@ async fn a_node_of_any_role_sends_a_backup_that_verifies() {
         let backup_dir = directory.path().join(role);
         let manifest = write_backup(&backup_dir, fetch_backup_parts(&cluster, node).await).unwrap();
         assert_eq!((manifest.origin().node, manifest.origin().role.as_str()), (node, role));
-        assert_eq!((manifest.cluster(), manifest.head()), (TEST_CLUSTER_NAME, &known), "nothing was committed since");
+        assert_eq!(
+            (manifest.cluster_name(), manifest.head()),
+            (TEST_CLUSTER_NAME, &known),
+            "nothing was committed since"
+        );
         let backup = Backup::open(&backup_dir).unwrap();
         assert_eq!(backup.manifest(), &manifest);
         for trusted_head in [None, Some(&early), Some(&known)] {
@@ -452,14 +456,14 @@ async fn a_restored_node_serves_the_ledger_as_a_single_node_cluster_across_resta
         force_restore_hold: false,
     };
     let restored = restore(&Backup::open(&backup_dir).unwrap(), &successor, &ignore_progress).unwrap();
-    assert_eq!(restored.last_raft_index, manifest.position().last_entry.index + 1);
+    assert_eq!(restored.last_raft_index, manifest.applied_position().last_entry.index + 1);
     let client = connect([address]);
     for restart in 0..3 {
         let node = with_timeout(RunningNode::start(config(4, &data_dir, address))).await.unwrap();
         crate::support::wait_until_ready(&node).await;
         assert_eq!(with_timeout(wait_for_leader(&node)).await, 4);
         let status = node.replica().sequencer().status();
-        assert!(status.term > manifest.position().last_entry.term + 1);
+        assert!(status.term > manifest.applied_position().last_entry.term + 1);
         assert_eq!(status.members.voters.keys().copied().collect::<Vec<_>>(), [4]);
         eventually(|| async { (node.replica().sequencer().status().role == RaftRole::Leader).then_some(()) }).await;
         for (transaction, outcome) in &outcomes {

@@ -203,10 +203,10 @@ async fn a_node_uses_a_validator_that_joins_and_continues_after_it_stops() {
         pool.status().iter().any(|known| known.state == validator::ValidatorState::Healthy).then_some(())
     })
     .await;
-    let fallbacks_before = pool.metrics().fallback_bundle_count;
+    let fallbacks_before = pool.metrics().local_fallback_bundle_count;
     commit(&client, &build_signed_issuance(&client, &key(1), key(2).party(), 5).await).await;
     assert!(validator.service().metrics().transaction_count > 0);
-    assert_eq!(pool.metrics().fallback_bundle_count, fallbacks_before);
+    assert_eq!(pool.metrics().local_fallback_bundle_count, fallbacks_before);
     eventually(|| async { (ready().await == "ready").then_some(()) }).await;
     let (_, _, metrics) = get_text(format!("http://{http}/metrics")).await;
     assert!(metrics.contains("seriatim_validation_transactions_total "), "{metrics}");

@@ -103,7 +103,7 @@ async fn a_disconnected_client_holds_its_permits_while_its_transactions_wait() {
         timeout_ms,
     };
     let api = cluster.node(leader).api().clone();
-    let queued = || cluster.node(leader).replica().gateway().queued_transactions();
+    let queued = || cluster.node(leader).replica().gateway().queued_transaction_count();
     // The first 768 transactions use all the gateway's permits for bulk traffic, so it must refuse the rest.
     let (first, late) = prepared.split_at(768);
     let (first_request, submitter) = (request(first, 60_000), api.clone());

@@ -48,7 +48,14 @@ fn start_joining_node(
     let member = config(directory, 1, founding_members);
     let (data_dir, advertise) = (directory.join(id.to_string()), Some(listen.to_string()));
     let key_file = data_dir.join("node.key");
-    RunningNode::start(NodeConfig { id, key_file, data_dir, listen, advertise, ..member })
+    RunningNode::start(NodeConfig {
+        id,
+        key_file,
+        data_dir,
+        grpc_listen_address: listen,
+        advertised_grpc_address: advertise,
+        ..member
+    })
 }
 
 /// Asks a member to add a learner.
@@ -196,7 +203,9 @@ async fn a_data_directory_belongs_to_one_node_of_one_cluster() {
 async fn a_founding_member_asks_clients_to_wait_and_is_ready_only_when_the_cluster_is_complete() {
     let (directory, addresses) = (tempfile::tempdir().unwrap(), reserve_free_addresses(3));
     // node 1 runs without --initialize, so the cluster forms only when the test says so
-    let start = |id| RunningNode::start(NodeConfig { initialize: id != 1, ..config(directory.path(), id, &addresses) });
+    let start = |id| {
+        RunningNode::start(NodeConfig { may_initialize_cluster: id != 1, ..config(directory.path(), id, &addresses) })
+    };
     let nodes = with_timeout(try_join_all((1..=3).map(start))).await.unwrap();
     for (node, expected) in
         nodes.iter().zip([ProblemKind::NotInitialized, ProblemKind::Starting, ProblemKind::Starting])
@@ -216,11 +225,11 @@ async fn a_founding_member_asks_clients_to_wait_and_is_ready_only_when_the_clust
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_with_an_older_member_becomes_ready_with_the_older_protocol() {
     let (directory, addresses) = (tempfile::tempdir().unwrap(), reserve_free_addresses(2));
-    let older = NodeConfig { protocol_newest: Protocol::NOTES, ..config(directory.path(), 2, &addresses) };
+    let older = NodeConfig { newest_supported_protocol: Protocol::NOTES, ..config(directory.path(), 2, &addresses) };
     let configs = [config(directory.path(), 1, &addresses), older];
     let nodes = with_timeout(try_join_all(configs.map(RunningNode::start))).await.unwrap();
     let founder = nodes[0].api();
-    eventually(|| async { (founder.health() == Health::Forming).then_some(()) }).await;
+    eventually(|| async { (founder.health() == Health::FormingCluster).then_some(()) }).await;
     wait_until_ready(&nodes[0]).await;
     assert_eq!(nodes[0].replica().state().protocol(), Protocol::NOTES);
     founder.set_history_retention(None).await.unwrap();

@@ -79,7 +79,10 @@ async fn advertising_another_members_address_does_not_change_the_membership() {
     cluster.stop_node(moving).await;
     commit_sample_transaction(&cluster.client_for_node(leader)).await;
     cluster.assign_new_addresses(&[moving], false);
-    let wrong = NodeConfig { advertise: Some(cluster.address(leader).as_str().to_owned()), ..cluster.config(moving) };
+    let wrong = NodeConfig {
+        advertised_grpc_address: Some(cluster.address(leader).as_str().to_owned()),
+        ..cluster.config(moving)
+    };
     let misconfigured = RunningNode::start(wrong).await.unwrap();
     wait_for_probes(&cluster, &misconfigured).await;
     commit_sample_transaction(&cluster.client_for_node(leader)).await;
@@ -102,7 +105,7 @@ async fn a_node_is_found_once_its_advertised_address_is_corrected() {
         let before = cluster.address(moving);
         cluster.stop_node(moving).await;
         cluster.assign_new_addresses(&[moving], false);
-        let wrong = NodeConfig { advertise: Some(before.as_str().to_owned()), ..cluster.config(moving) };
+        let wrong = NodeConfig { advertised_grpc_address: Some(before.as_str().to_owned()), ..cluster.config(moving) };
         let misconfigured = RunningNode::start(wrong).await.unwrap();
         wait_for_probes(&cluster, &misconfigured).await;
         commit_sample_transaction(&cluster.client()).await;

@@ -193,7 +193,8 @@ async fn attestations_do_not_depend_on_the_number_of_prover_workers() {
     crate::provers::commit_transactions(&client, 30).await;
     let _provers = [1, 2, 4].map(|workers| {
         let mut options = crate::provers::options(workers, &directory.path().join(workers.to_string()));
-        (options.worker_count, options.prover_settings.audit_every) = (usize::from(workers).try_into().unwrap(), 7);
+        (options.worker_count, options.prover_settings.transactions_per_cache_audit) =
+            (usize::from(workers).try_into().unwrap(), 7);
         crate::provers::start_with(options, &crate::provers::node_addresses(&cluster))
     });
     let (newest, mut attestations) =

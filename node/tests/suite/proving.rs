@@ -113,7 +113,7 @@ async fn a_prover_attests_every_batch_once_across_stops_and_crashes() {
     let newest = wait_until_attested(&client).await;
     let metrics = third.metrics();
     assert!(
-        metrics.is_key_configured && metrics.refuted_batch_count == 0 && metrics.faulty_nodes.is_empty(),
+        metrics.is_key_configured && metrics.refuted_batch_count == 0 && metrics.faults_by_node_address.is_empty(),
         "{metrics:?}"
     );
     third.stop().await;
@@ -401,7 +401,7 @@ async fn an_isolated_node_does_not_block_a_prover() {
     let nodes = [vec![start_proxy(&cluster, ProxyFault::SendsNothing).await], node_addresses(&cluster)].concat();
     let prover = start(&nodes, 7, directory.path());
     wait_until_attested(&client).await;
-    assert_eq!(prover.metrics().faulty_nodes.len(), 0);
+    assert_eq!(prover.metrics().faults_by_node_address.len(), 0);
     prover.stop().await;
 }
 
@@ -435,7 +435,7 @@ async fn a_prover_reports_a_node_that_falsifies_evidence_and_uses_another_node()
     let prover = start(&nodes, 7, directory.path());
     let newest = wait_until_attested(&client).await;
     let metrics = prover.metrics();
-    assert_eq!(metrics.faulty_nodes.keys().collect::<Vec<_>>(), [&byzantine_node]);
+    assert_eq!(metrics.faults_by_node_address.keys().collect::<Vec<_>>(), [&byzantine_node]);
     prover.stop().await;
     let found = audit(&cluster, &client, &[7], 1).await;
     assert_eq!((found.attested_batches, found.refuted), (newest, 0));
@@ -481,7 +481,7 @@ async fn a_prover_archives_old_history_and_still_checks_against_it() {
     let archiving = |number: u8| {
         let mut options = options(number, &directory.path().join(number.to_string()));
         options.replay_archive_options =
-            Some(prover::attester::ReplayArchiveOptions { open: state::open_archive, recent_row_count: 16 });
+            Some(prover::attester::ReplayArchiveOptions { open_archive: state::open_archive, in_memory_row_count: 16 });
         options
     };
     register_provers(&cluster, &[7, 8], 1).await;

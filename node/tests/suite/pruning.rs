@@ -92,6 +92,6 @@ async fn a_pruned_transaction_is_reported_as_pruned_and_its_outputs_stay_spendab
     spending.spend(&page.outputs[0]).transfer(key(7).party(), key(8).party(), usd, Quantity::new(5));
     let spending = spending.prepare().unwrap().sign(&key(7)).unwrap().finish().unwrap();
     let batch = commit(&client, &spending).await;
-    let update = state.batch_update(batch).unwrap().unwrap();
+    let update = state.batch_output_changes(batch).unwrap().unwrap();
     assert_eq!(update.consumed[0].0, page.outputs[0]);
 }

@@ -202,7 +202,7 @@ async fn only_nodes_may_call_a_validator_and_only_validators_may_announce_themse
     eventually(|| async {
         commit_sample_transaction(&cluster.client()).await;
         let known = cluster.node(1).replica().validator_pool().status();
-        known.iter().any(|validator| validator.certified_count > 0).then_some(())
+        known.iter().any(|validator| validator.certified_bundle_count > 0).then_some(())
     })
     .await;
     let address = Address::new(validator.ready_info().grpc.to_string());

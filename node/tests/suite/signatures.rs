@@ -73,7 +73,7 @@ async fn a_node_that_corrupts_a_signature_is_reported_and_nothing_is_refuted() {
     let directory = tempfile::tempdir().unwrap();
     let prover = start(&nodes, 7, directory.path());
     let awaited = wait_until_attested(&client).await;
-    let faulty = prover.metrics().faulty_nodes;
+    let faulty = prover.metrics().faults_by_node_address;
     assert!(faulty.len() == 1 && faulty[&nodes[0]].contains(&transaction.id().to_string()), "{faulty:?}");
     prover.stop().await;
     // Read the attested batch again, because the prover may have attested another batch before it stopped.
@@ -101,7 +101,7 @@ async fn another_valid_signature_does_not_make_honest_provers_disagree() {
     register_provers(&cluster, &[], 2).await;
     let provers = [start(&nodes, 7, one.path()), start(&nodes[1..], 8, other.path())];
     let newest = wait_until_attested(&client).await;
-    assert_eq!(provers[0].metrics().faulty_nodes.keys().collect::<Vec<_>>(), [&nodes[0]]);
+    assert_eq!(provers[0].metrics().faults_by_node_address.keys().collect::<Vec<_>>(), [&nodes[0]]);
     let status = client.proof_status(Consistency::Linearizable).await.unwrap();
     assert!(status.provers.iter().all(|prover| prover.alarm.is_none()), "{status:?}");
     let report = audit(&cluster, &nodes, &[7, 8]).await.unwrap();

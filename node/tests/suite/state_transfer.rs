@@ -237,7 +237,7 @@ async fn an_empty_node_catches_up_although_all_members_have_changed_address() {
     let mut cluster = start_governed_cluster().await;
     let members = [1, 2, 3].map(|node| (node, cluster.address(node)));
     let edit = |config: &mut NodeConfig| {
-        (config.members, config.expects_governors) = (members.iter().cloned().collect(), true);
+        (config.members, config.expects_governed_ledger) = (members.iter().cloned().collect(), true);
     };
     cluster.spawn_node_with(4, edit).await;
     for node in 1..=3 {
@@ -266,7 +266,7 @@ async fn an_empty_node_refuses_the_log_of_a_leader_that_reports_no_governors() {
         cluster.stop_node(4).await;
         let members: Vec<_> = listed.iter().map(|member| (*member, cluster.address(*member))).collect();
         let edit = |config: &mut NodeConfig| {
-            (config.members, config.expects_governors) = (members.iter().cloned().collect(), expects_governors);
+            (config.members, config.expects_governed_ledger) = (members.iter().cloned().collect(), expects_governors);
         };
         cluster.spawn_node_with(4, edit).await;
         wait_for_warning(&cluster, 4, "does not report a ledger with governors").await;

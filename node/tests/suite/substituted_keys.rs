@@ -87,7 +87,7 @@ async fn assert_only_the_node_is_blamed(substitution: KeySubstitution) {
     let (tied, directory) = (&nodes[..2], tempfile::tempdir().unwrap());
     let prover = start(tied, 7, directory.path());
     wait_until_attested(&client).await;
-    assert_eq!(prover.metrics().faulty_nodes.into_keys().collect::<Vec<_>>(), alone);
+    assert_eq!(prover.metrics().faults_by_node_address.into_keys().collect::<Vec<_>>(), alone);
     let report = audit(&cluster, tied, &[7]).await.unwrap();
     assert_eq!((byzantine_nodes(&report), &report.audit.problems), (vec![(nodes[0].as_str(), batch)], &Vec::new()));
     let (record, forgeries) = client_of(tied).cross_check_next_batch(&replay).await.unwrap();

@@ -49,7 +49,7 @@ async fn two_diverged_replicas_refuse_reads_until_a_third_breaks_the_tie() {
     let state = cluster.node(diverged).replica().state();
     let change = LogPayload::Configure(ConfigurationChange::KeepHistory(Some(77_000)));
     let entry = LogEntry { log_time: state.head().log_time, payload: change }.encode();
-    state.apply(&Serial, 0, Some(&entry), state.position().unwrap()).unwrap();
+    state.apply(&Serial, 0, Some(&entry), state.applied_raft_position().unwrap()).unwrap();
     for node in [leader, diverged] {
         eventually(|| async { (cluster.node(node).api().health() == Health::HeadDisputed).then_some(()) }).await;
         let refused = cluster.node(node).api().await_freshness(client::Consistency::Linearizable).await.unwrap_err();

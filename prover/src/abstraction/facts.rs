@@ -37,12 +37,12 @@ pub(crate) const fn conflicting_transaction(entry: &Entry) -> Option<Transaction
 /// Returns the index of the object access (an input, reference input, terms or note) that a transaction's rejection
 /// cites.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other rejections cite no object")]
-pub(super) fn cited_access(index: &BatchIndex<'_>, number: usize) -> Option<usize> {
-    let entry = index.transactions[number].entry;
+pub(super) fn failed_access_index(index: &BatchIndex<'_>, transaction_index: usize) -> Option<usize> {
+    let entry = index.transactions[transaction_index].entry;
     let RecordedOutcome::Rejected(reason) = &entry.outcome else { return None };
     let with_key = |key| {
         let is_key = |(object, _): (usize, AccessRole)| matches!(index.objects[object].name, ObjectName::TermsOrNote(it) if it == key);
-        index.accesses(number).position(is_key)
+        index.accesses(transaction_index).position(is_key)
     };
     match *reason {
         Rejection::NotYetExpired { input, .. }
@@ -50,7 +50,7 @@ pub(super) fn cited_access(index: &BatchIndex<'_>, number: usize) -> Option<usiz
         | Rejection::InputUnknown { input, .. }
         | Rejection::InputSpent { input, .. } => Some(input.into()),
         Rejection::ReferenceUnknown { reference, .. } | Rejection::ReferenceSpent { reference, .. } => {
-            Some(movements(entry)?.inputs.len() + usize::from(reference))
+            Some(transaction_movements(entry)?.inputs.len() + usize::from(reference))
         }
         Rejection::TermsSettled { terms, .. } => with_key(terms),
         Rejection::NoteRepeated { note, .. } => {
@@ -62,18 +62,18 @@ pub(super) fn cited_access(index: &BatchIndex<'_>, number: usize) -> Option<usiz
 
 /// Whether the ids, times and indexes in a recorded outcome match the transaction that it belongs to.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other rejections are stateless and never appear in the log")]
-pub(super) fn outcome_details_match(index: &BatchIndex<'_>, number: usize) -> bool {
+pub(super) fn outcome_matches_transaction(index: &BatchIndex<'_>, number: usize) -> bool {
     let IndexedTransaction { chunk, entry, .. } = index.transactions[number];
     let body = &entry.received.transaction().body;
     let observed_accesses =
-        index.accesses(number).take_while(|(_, role)| matches!(role, AccessRole::Input | AccessRole::Reference));
+        index.accesses(number).take_while(|(_, role)| matches!(role, AccessRole::Input | AccessRole::ReferenceInput));
     if entry.observations.len() != observed_accesses.count() {
         return false;
     }
     let reason = match (&entry.outcome, &body.intent) {
         (RecordedOutcome::Committed { chosen }, Intent::Movements(_)) => return chosen.is_empty(),
         (RecordedOutcome::Committed { chosen }, Intent::Command(command)) => {
-            return matches_selection(command, index.outputs(number, AccessRole::Input), chosen);
+            return matches_input_selection(command, index.outputs(number, AccessRole::Input), chosen);
         }
         (RecordedOutcome::Rejected(reason), _) => reason,
     };
@@ -89,11 +89,11 @@ pub(super) fn outcome_details_match(index: &BatchIndex<'_>, number: usize) -> bo
             output_at(AccessRole::Input, input).is_some_and(|output_at| output_at.id == output)
         }
         Rejection::ReferenceUnknown { reference, output } | Rejection::ReferenceSpent { reference, output, .. } => {
-            output_at(AccessRole::Reference, reference).is_some_and(|output_at| output_at.id == output)
+            output_at(AccessRole::ReferenceInput, reference).is_some_and(|output_at| output_at.id == output)
         }
         Rejection::GroupMemberRejected { .. } | Rejection::GroupMemberSequenced { .. } => body.atomic.is_some(),
         Rejection::InsufficientFunds { .. } | Rejection::TooFragmented { .. } => is_command(entry),
-        Rejection::TermsSettled { terms, .. } => rules::proposed_or_settled_terms(&body.intent).contains_key(&terms),
+        Rejection::TermsSettled { terms, .. } => rules::settle_flags_by_terms(&body.intent).contains_key(&terms),
         Rejection::NoteRepeated { note, .. } => usize::from(note) < body.notes.len(),
         _ => false,
     }
@@ -121,7 +121,11 @@ pub(super) fn group_completeness(chunk: &Chunk, group: AtomicGroupId, members: &
 }
 
 /// Whether the command's input selection yields exactly `chosen` when only `inputs` are available.
-fn matches_selection<'a>(command: &Command, inputs: impl Iterator<Item = &'a Touched>, chosen: &[OutputId]) -> bool {
+fn matches_input_selection<'a>(
+    command: &Command,
+    inputs: impl Iterator<Item = &'a Touched>,
+    chosen: &[OutputId],
+) -> bool {
     let selectable = |touched: &Touched| match touched.contract {
         Contract::Position(position) if position.quantity.is_positive() => {
             Some((touched.id, SelectablePosition { id: touched.id, origin: touched.origin, position }))
@@ -142,7 +146,8 @@ fn matches_selection<'a>(command: &Command, inputs: impl Iterator<Item = &'a Tou
 pub(super) fn is_covered_by_grant(entry: &Entry, output: &Contract) -> bool {
     let Contract::Position(held) = output else { return false };
     let grants = |reference: &ledger::Reference| rules::is_grant_for(&reference.contract, &held.owner, &held.asset);
-    held.quantity.is_negative() && movements(entry).is_some_and(|movements| movements.references.iter().any(grants))
+    held.quantity.is_negative()
+        && transaction_movements(entry).is_some_and(|movements| movements.references.iter().any(grants))
 }
 
 pub(super) fn expiry_violation(input: &Input, log_time: LogTime) -> Option<ExpiryViolation> {
@@ -157,7 +162,7 @@ pub(super) fn expiry_violation(input: &Input, log_time: LogTime) -> Option<Expir
     }
 }
 
-pub(super) fn movements(entry: &Entry) -> Option<&Movements> {
+pub(super) fn transaction_movements(entry: &Entry) -> Option<&Movements> {
     match &entry.received.transaction().body.intent {
         Intent::Movements(movements) => Some(movements),
         Intent::Command(_) => None,

@@ -7,63 +7,65 @@ use checker::Fate;
 use ledger::{Sequence, TransactionId};
 
 use super::{ClaimedResult, ObligationSubject, ObligationVisitor, ProofObligation};
-use crate::index::{BatchIndex, MentionKind, ObjectName};
-use crate::pattern::history::{AccessPattern, HistoryEvent, HistoryPattern, StateNumber, intern};
+use crate::index::{BatchIndex, ObjectName, OccurrenceKind};
+use crate::pattern::history::{AccessPattern, EncodedObjectState, HistoryEvent, HistoryPattern, intern};
 use crate::pattern::{AccessRole, ClaimedExecution, Pattern};
 
 /// The initial state of terms that have not settled yet, or of a note that has not been committed yet. Both can be used
 /// only once, so they are modelled as unspent outputs.
-const UNUSED_KEY_STATE: Fate = Fate::Live { created_at: Sequence::new(0) };
+const UNUSED_TERMS_OR_NOTE_STATE: Fate = Fate::Live { created_at: Sequence::new(0) };
 
 /// Calls `visit` with the proof obligation for each object's access history.
 pub(super) fn for_each_obligation(index: &BatchIndex<'_>, claims: &[ClaimedResult], visit: ObligationVisitor<'_>) {
-    let (mut events, mut numbering, mut ids) = (Vec::new(), StateNumbering(Vec::new()), None);
+    let (mut events, mut numbering, mut ids) = (Vec::new(), ObjectStateInterner(Vec::new()), None);
     for (object, indexed) in index.objects.iter().enumerate() {
         events.clear();
         numbering.0.clear();
         let initial = match indexed.name {
-            ObjectName::Output(output) => numbering.number_of(&output.before),
+            ObjectName::Output(output) => numbering.intern_state(&output.before),
             ObjectName::TermsOrNote(_) => {
-                numbering.number_of(&infer_initial_key_state(index, claims, object, &mut ids))
+                numbering.intern_state(&infer_initial_terms_or_note_state(index, claims, object, &mut ids))
             }
         };
         let (mut first, mut previous_unit) = (None, None);
         for mention in index.history(object) {
             events.push(match mention {
-                MentionKind::BoundaryState(state) => HistoryEvent::BoundaryState(numbering.number_of(state)),
-                MentionKind::Access { transaction, index: position, role } => {
+                OccurrenceKind::ChunkBoundaryState(state) => {
+                    HistoryEvent::ChunkBoundaryState(numbering.intern_state(state))
+                }
+                OccurrenceKind::Access { transaction, index: position, role } => {
                     let (indexed, claimed) = (&index.transactions[transaction], &claims[transaction]);
                     let (entry, claim, rank) =
-                        (indexed.entry, claimed.claim, claimed.compare_to_cited_access(position));
+                        (indexed.entry, claimed.claim, claimed.compare_to_failed_access(position));
                     let observation = entry.observations.get(position).filter(|_| claimed.has_observations);
                     first = first.or(Some(transaction));
                     HistoryEvent::Access(AccessPattern {
                         role,
                         claimed_result: claim,
                         is_committed: entry.outcome.is_committed(),
-                        continues_group: previous_unit.replace(indexed.submission_index)
+                        continues_atomic_group: previous_unit.replace(indexed.submission_index)
                             == Some(indexed.submission_index)
                             && claim != ClaimedExecution::Skipped,
-                        relative_index: rank,
-                        state_in_rejection: claimed
+                        order_relative_to_failed_access: rank,
+                        state_reported_in_rejection: claimed
                             .conflicting_transaction_for(position)
-                            .map_or(0, |by| numbering.number_of(&Fate::Spent { by })),
+                            .map_or(0, |by| numbering.intern_state(&Fate::Spent { by })),
                         writer_id: match (
                             claim == ClaimedExecution::Passes && role.writes(),
-                            role == AccessRole::Created,
+                            role == AccessRole::CreatedOutput,
                         ) {
-                            (true, true) => numbering.number_of(&Fate::Live { created_at: entry.sequence }),
-                            (true, false) => numbering.number_of(&Fate::Spent { by: entry.id() }).abs(),
+                            (true, true) => numbering.intern_state(&Fate::Live { created_at: entry.sequence }),
+                            (true, false) => numbering.intern_state(&Fate::Spent { by: entry.id() }).abs(),
                             (false, _) => 0,
                         },
-                        observed_state: observation.and_then(Option::as_ref).map(|state| numbering.number_of(state)),
+                        observed_state: observation.and_then(Option::as_ref).map(|state| numbering.intern_state(state)),
                     })
                 }
             });
         }
         let pattern = Pattern::History(HistoryPattern { initial_state: initial, events });
         let instance = ProofObligation {
-            subject: ObligationSubject::Object(object),
+            subject: ObligationSubject::ObjectHistory(object),
             ..ProofObligation::new(pattern, first.unwrap_or(0))
         };
         visit(&instance);
@@ -74,27 +76,27 @@ pub(super) fn for_each_obligation(index: &BatchIndex<'_>, claims: &[ClaimedResul
 
 /// Infers the initial state of terms or a note, which the evidence does not list. The object is treated as already used
 /// if a rejection cites a conflicting transaction from outside the batch. The replay verifies that conflict.
-fn infer_initial_key_state(
+fn infer_initial_terms_or_note_state(
     index: &BatchIndex<'_>,
     claims: &[ClaimedResult],
     object: usize,
     ids: &mut Option<HashSet<TransactionId>>,
 ) -> Fate {
     let mut winners = index.history(object).filter_map(|mention| match mention {
-        MentionKind::Access { transaction, index, .. } => claims[transaction].conflicting_transaction_for(index),
-        MentionKind::BoundaryState(_) => None,
+        OccurrenceKind::Access { transaction, index, .. } => claims[transaction].conflicting_transaction_for(index),
+        OccurrenceKind::ChunkBoundaryState(_) => None,
     });
     let all_ids = || index.transactions.iter().map(|transaction| transaction.entry.id()).collect();
     winners
         .find(|winner| !ids.get_or_insert_with(all_ids).contains(winner))
-        .map_or(UNUSED_KEY_STATE, |by| Fate::Spent { by })
+        .map_or(UNUSED_TERMS_OR_NOTE_STATE, |by| Fate::Spent { by })
 }
 
 /// Assigns small numbers to the distinct states that one object's history mentions.
-struct StateNumbering(Vec<Fate>);
+struct ObjectStateInterner(Vec<Fate>);
 
-impl StateNumbering {
-    fn number_of(&mut self, state: &Fate) -> StateNumber {
+impl ObjectStateInterner {
+    fn intern_state(&mut self, state: &Fate) -> EncodedObjectState {
         match state {
             Fate::Absent => 0,
             Fate::Live { .. } => intern(&mut self.0, *state),

@@ -17,7 +17,8 @@ use ledger::policy::{
 use super::{ObligationSubject, ObligationVisitor, ProofObligation};
 use crate::pattern::Pattern;
 use crate::pattern::policies::{
-    KeyClass, PolicyAccess, PolicyChangePattern, PolicyOrderPattern, QuorumPattern, SigningPurpose, WINDOW_ACCESSES_MAX,
+    KeyEquivalenceClass, PolicyAccess, PolicyChangePattern, PolicyOrderPattern, QuorumPattern, SigningPurpose,
+    WINDOW_ACCESSES_MAX,
 };
 
 /// Calls `visit` with each proof obligation about signing policies. Fails if the evidence omits a party, or lists a
@@ -159,12 +160,10 @@ impl PolicyTimeline<'_> {
             },
         );
         let (entries, accesses) = numbered_accesses.unzip();
-        visit(
-            &self.build_obligation(
-                Pattern::PolicyOrder(PolicyOrderPattern { initial_policy: initial, accesses }),
-                entries,
-            ),
-        );
+        visit(&self.build_obligation(
+            Pattern::PolicyOrder(PolicyOrderPattern { initial_policy_number: initial, accesses }),
+            entries,
+        ));
     }
 
     fn quorum_pattern(
@@ -176,12 +175,12 @@ impl PolicyTimeline<'_> {
         let founding_key_policy = self.state.is_none().then(|| Policy::single(self.party.into()));
         let current = self.state.map(|state| &state.policy).or(founding_key_policy.as_ref());
         let proposed_keys = proposed.map(Policy::keys).unwrap_or_default();
-        let mut keys: BTreeMap<KeyClass, u32> = BTreeMap::new();
+        let mut keys: BTreeMap<KeyEquivalenceClass, u32> = BTreeMap::new();
         for key in signatures.keys().filter(|key| !proposed_keys.contains(key)).chain(&proposed_keys) {
-            let class = KeyClass {
+            let class = KeyEquivalenceClass {
                 has_signed: signatures.contains_key(key),
-                current_roles: key_roles(current, key),
-                proposed_roles: key_roles(proposed, key),
+                current_policy_role_flags: key_role_flags(current, key),
+                proposed_policy_role_flags: key_role_flags(proposed, key),
             };
             *keys.entry(class).or_default() += 1;
         }
@@ -191,13 +190,16 @@ impl PolicyTimeline<'_> {
             purpose,
             current_thresholds: current,
             proposed_thresholds: proposed,
-            key_counts: keys.into_iter().collect(),
+            key_count_per_class: keys.into_iter().collect(),
         })
     }
 
     fn build_obligation(&self, pattern: Pattern, transactions: Vec<usize>) -> ProofObligation {
         let first = ProofObligation::new(pattern, transactions[0]);
-        ProofObligation { subject: ObligationSubject::Policy { party: self.party, transactions }, ..first }
+        ProofObligation {
+            subject: ObligationSubject::Policy { party: self.party, transaction_indexes: transactions },
+            ..first
+        }
     }
 }
 
@@ -206,7 +208,7 @@ fn quorums(policy: Option<&Policy>) -> [Option<&Quorum>; 3] {
     [Some(&policy.spend), Some(&policy.admin), policy.recovery.as_ref().map(|recovery| &recovery.quorum)]
 }
 
-fn key_roles(policy: Option<&Policy>, key: &PublicKey) -> [bool; 4] {
+fn key_role_flags(policy: Option<&Policy>, key: &PublicKey) -> [bool; 4] {
     let [spend, admin, recovery] = quorums(policy).map(|quorum| quorum.is_some_and(|quorum| quorum.keys.contains(key)));
     [spend, admin, recovery, policy.is_some_and(|policy| policy.readers.contains(key))]
 }
@@ -245,13 +247,13 @@ fn transition_pattern(
         is_proposed_policy_pending: pending_after
             .is_some_and(|it| Some(&it.policy) == proposed && it.started_at == chunk.log_time),
         increments_revision: revision_after == revision + 1,
-        refers_to_last_attempt: attempt == attempts,
-        refers_to_next_attempt: attempt == attempts + 1,
-        records_attempt: attempts_after == attempt,
-        resets_attempts: attempts_after == 0,
-        has_time_leap: gap > hour,
-        is_recovery_due: [gap, hour].map(|step| clock + step >= due),
-        due_time_matches_delay: [gap, hour].map(|step| due_after == clock + step + delay),
+        targets_last_recovery_attempt: attempt == attempts,
+        targets_next_recovery_attempt: attempt == attempts + 1,
+        records_recovery_attempt: attempts_after == attempt,
+        resets_recovery_attempt_count: attempts_after == 0,
+        has_log_time_jump: gap > hour,
+        is_recovery_due_per_clock: [gap, hour].map(|step| clock + step >= due),
+        is_due_time_correct_per_clock: [gap, hour].map(|step| due_after == clock + step + delay),
     };
     (
         pattern,

@@ -38,7 +38,7 @@ const QUEUED_JOBS_MAX: usize = 8;
 const PREPARED_JOBS_MAX: usize = 2;
 /// The minimum number of transactions whose signatures a worker verifies together, if the job has that many. Smaller
 /// sets cost more per signature.
-const VERIFICATION_TRANSACTIONS_MIN: usize = 512;
+const TRANSACTIONS_PER_VERIFICATION_MIN: usize = 512;
 /// The minimum number of transactions between size-triggered checkpoints. The interval grows with the number of
 /// transactions in the replay's memory, so all checkpoints together write at most twice the size of the last one.
 const CHECKPOINT_TRANSACTIONS_MIN: u64 = 1_000_000;
@@ -60,7 +60,7 @@ pub(crate) enum CheckRequest {
     ///
     /// No rewind is needed if the verdicts of all later batches are cached. With `from_scratch`, cached verdicts are
     /// ignored, and the replay also jumps forward to any checkpoint that is closer to `batch_max`.
-    Restore { batch_max: u64, from_scratch: bool, reply_to: mpsc::Sender<CheckReply> },
+    RestoreReplay { batch_max: u64, from_scratch: bool, reply_to: mpsc::Sender<CheckReply> },
     /// Processes batches in order. `bytes` is their total size. Batches up to `attested_batch` are already attested,
     /// and are only replayed.
     ProcessBatches { batches: Vec<BatchRecord>, bytes: usize, attested_batch: u64 },
@@ -70,9 +70,9 @@ pub(crate) enum CheckRequest {
 #[derive(Debug)]
 pub(crate) enum CheckReply {
     /// The replay is ready to continue.
-    Restored {
+    ReplayRestored {
         /// The frontier from which the replay continues.
-        start: Frontier,
+        start_frontier: Frontier,
         /// The frontiers of the loaded checkpoint and of any newer checkpoints on disk.
         checkpoint_frontiers: Vec<Frontier>,
         /// The cached results for checked but unattested batches, up to the frontier `start`.
@@ -94,8 +94,8 @@ pub(crate) enum BatchVerdict {
     Replayed(Result<Frontier, (Verdict, Box<BatchRecord>)>),
     /// A new batch was checked and has a verdict.
     Checked(Box<CheckedBatch>),
-    /// The batch was checked, but cannot be attested yet for the given reason. The next [`CheckRequest::Restore`] tries
-    /// again.
+    /// The batch was checked, but cannot be attested yet for the given reason. The next [`CheckRequest::RestoreReplay`]
+    /// tries again.
     Deferred(String),
 }
 
@@ -139,11 +139,11 @@ struct BatchChecker {
     settings: ProverSettings,
     workers: Workers,
     replay: Option<Replay>,
-    files: ProverDirectory,
+    directory: ProverDirectory,
     shared_state: Arc<ProverState>,
     entropy: Arc<dyn Entropy>,
     /// Whether statistics include durations.
-    measures_time: bool,
+    should_record_durations: bool,
     /// Whether the replay rejected a batch or deferred its attestation. Later jobs are then skipped until the next
     /// restore.
     is_paused: bool,
@@ -157,12 +157,12 @@ struct BatchChecker {
     last_checkpoint_log_time: LogTime,
     /// The replay's count of moves from memory to its on-disk archive, as of the last checkpoint. A change in the count
     /// triggers a new checkpoint.
-    archive_move_count_at_checkpoint: u64,
+    archive_flush_count_at_checkpoint: u64,
     /// The last attested batch that the thread knows of.
-    attested_batch: u64,
+    last_attested_batch: u64,
     /// The batch numbers of the checkpoints that the replay was loaded from or has written, in ascending order. Batch 0
     /// represents the empty ledger.
-    saved_checkpoints: Vec<u64>,
+    checkpoint_batch_numbers: Vec<u64>,
     /// The injected bug that was active on the thread that spawned the checker, if any.
     injected_bug: Option<InjectedBug>,
 }
@@ -188,18 +188,18 @@ pub(crate) fn start(
             settings,
             workers,
             replay: None,
-            files,
+            directory: files,
             shared_state: shared,
             entropy,
-            measures_time,
+            should_record_durations: measures_time,
             is_paused: false,
             unattested_batches: VecDeque::new(),
             transactions_since_checkpoint: 0,
             last_checkpoint_batch: 0,
             last_checkpoint_log_time: LogTime::ZERO,
-            archive_move_count_at_checkpoint: 0,
-            attested_batch: 0,
-            saved_checkpoints: Vec::new(),
+            archive_flush_count_at_checkpoint: 0,
+            last_attested_batch: 0,
+            checkpoint_batch_numbers: Vec::new(),
             injected_bug,
         };
         batch_checker.run(requests);
@@ -211,28 +211,28 @@ pub(crate) fn start(
     } else {
         let (relay, relayed_requests) = mpsc::channel(QUEUED_JOBS_MAX);
         thread.spawn(move || work(relayed_requests))?;
-        drop(seams::tasks::spawn(BlockingRelay { jobs: Some(relay), thread_exit }.run(requests)));
+        drop(seams::tasks::spawn(BlockingJobForwarder { jobs: Some(relay), thread_exit }.run(requests)));
     }
     Ok(jobs)
 }
 
 /// Forwards jobs to the checker thread and blocks until each is done. Used by simulations.
-struct BlockingRelay {
+struct BlockingJobForwarder {
     jobs: Option<mpsc::Sender<CheckRequest>>,
     /// A channel that carries no messages, and closes when the checker thread exits.
     thread_exit: std_mpsc::Receiver<()>,
 }
 
-impl BlockingRelay {
+impl BlockingJobForwarder {
     async fn run(self, mut requests: mpsc::Receiver<CheckRequest>) {
         let Some(jobs) = &self.jobs else { return };
         let mut channels = None;
         while let Some(job) = requests.recv().await {
             let job = match job {
-                CheckRequest::Restore { batch_max: at_most, from_scratch, reply_to } => {
+                CheckRequest::RestoreReplay { batch_max: at_most, from_scratch, reply_to } => {
                     let (sender, replies) = mpsc::channel(1);
                     channels = Some((reply_to, replies));
-                    CheckRequest::Restore { batch_max: at_most, from_scratch, reply_to: sender }
+                    CheckRequest::RestoreReplay { batch_max: at_most, from_scratch, reply_to: sender }
                 }
                 follow @ CheckRequest::ProcessBatches { .. } => follow,
             };
@@ -249,7 +249,7 @@ impl BlockingRelay {
     }
 }
 
-impl Drop for BlockingRelay {
+impl Drop for BlockingJobForwarder {
     /// Waits until the thread has written its files, so that the next start finds all of them or none.
     fn drop(&mut self) {
         self.jobs = None;
@@ -267,7 +267,7 @@ impl BatchChecker {
             let queued_jobs = std::iter::from_fn(|| jobs.try_recv().ok()).take(PREPARED_JOBS_MAX - prepared_jobs.len());
             prepared_jobs.extend(queued_jobs.map(|job| self.prepare_job(job)));
             let reply = match job {
-                CheckRequest::Restore { batch_max: at_most, from_scratch, reply_to } => {
+                CheckRequest::RestoreReplay { batch_max: at_most, from_scratch, reply_to } => {
                     replies = Some(reply_to);
                     self.is_paused = false;
                     self.restore_replay(at_most, from_scratch)
@@ -291,7 +291,7 @@ impl BatchChecker {
         }
         // Read the last attested batch from the metrics, because no job has reported the final attestations. Otherwise
         // attested checkpoints would count towards `UNATTESTED_CHECKPOINTS_MAX`.
-        self.attested_batch = self.attested_batch.max(self.shared_state.metrics().last_attested_batch);
+        self.last_attested_batch = self.last_attested_batch.max(self.shared_state.metrics().last_attested_batch);
         self.try_checkpoint();
         // Drop RocksDB and Z3 before closing the reply channel. Closing it lets the process exit, and their exit
         // handlers must not run while they are in use.
@@ -307,13 +307,14 @@ impl BatchChecker {
                 let (attested_batch, mut transactions) = (*attested_batch, 0);
                 let last = batches.iter().position(|record| {
                     transactions += record.records.len();
-                    transactions >= VERIFICATION_TRANSACTIONS_MIN
+                    transactions >= TRANSACTIONS_PER_VERIFICATION_MIN
                 });
                 let part = batches.drain(..last.map_or(batches.len(), |last| last + 1)).collect();
                 let archive = self.replay.as_ref().and_then(Replay::shared_archive);
                 prechecked.push(
-                    self.workers
-                        .submit_preparation(move || precheck_unattested(part, attested_batch, archive.as_deref())),
+                    self.workers.submit_preparation(move || {
+                        precheck_unattested_batches(part, attested_batch, archive.as_deref())
+                    }),
                 );
             }
         }
@@ -325,7 +326,8 @@ impl BatchChecker {
         let has_cached_verdicts = !from_scratch
             && self.unattested_batches.front().is_some_and(|first| first.frontier_before.batch == batch_max);
         // If the directory cannot be read, `load_checkpoint` reports the error.
-        let earliest = if from_scratch { self.files.newest_checkpoint_batch(batch_max).unwrap_or(u64::MAX) } else { 0 };
+        let earliest =
+            if from_scratch { self.directory.newest_checkpoint_batch(batch_max).unwrap_or(u64::MAX) } else { 0 };
         let is_usable = |replay: &Replay| {
             let Frontier { standing, batch, .. } = *replay.frontier();
             standing == Standing::BetweenBatches && (has_cached_verdicts || (earliest..=batch_max).contains(&batch))
@@ -342,7 +344,7 @@ impl BatchChecker {
         let mut unattested: Vec<CheckedBatch> = self.unattested_batches.iter().cloned().collect();
         let mut deferral_reason = None;
         if !unattested.is_empty() {
-            self.attested_batch = batch_max;
+            self.last_attested_batch = batch_max;
             deferral_reason = self.ensure_resumable().err();
         }
         if deferral_reason.is_some() {
@@ -351,8 +353,8 @@ impl BatchChecker {
         }
         self.replay.as_ref().map_or_else(
             || CheckReply::Failed("there is no replay".to_owned()),
-            |it| CheckReply::Restored {
-                start: *it.frontier(),
+            |it| CheckReply::ReplayRestored {
+                start_frontier: *it.frontier(),
                 checkpoint_frontiers,
                 unattested_batches: unattested,
                 deferral_reason,
@@ -369,14 +371,14 @@ impl BatchChecker {
     /// later checkpoints.
     fn load_checkpoint(&mut self, batch_max: u64) -> io::Result<Vec<Frontier>> {
         let seed = next_u64(&*self.entropy);
-        let mut checkpoint_frontiers = self.files.checkpoint_frontiers_after(batch_max)?;
-        let checkpoint = self.files.load_newest_replay(batch_max, seed)?;
+        let mut checkpoint_frontiers = self.directory.checkpoint_frontiers_after(batch_max)?;
+        let checkpoint = self.directory.load_newest_replay(batch_max, seed)?;
         checkpoint_frontiers.extend(checkpoint.as_ref().map(|checkpoint| *checkpoint.frontier()));
-        let replay = checkpoint.map_or_else(|| self.files.genesis_replay(seed), Ok)?;
-        self.archive_move_count_at_checkpoint = replay.archive_moves();
+        let replay = checkpoint.map_or_else(|| self.directory.genesis_replay(seed), Ok)?;
+        self.archive_flush_count_at_checkpoint = replay.archive_moves();
         (self.last_checkpoint_batch, self.last_checkpoint_log_time) =
             (replay.frontier().batch, replay.frontier().log_time);
-        self.saved_checkpoints = vec![replay.frontier().batch];
+        self.checkpoint_batch_numbers = vec![replay.frontier().batch];
         self.replay = Some(replay);
         Ok(checkpoint_frontiers)
     }
@@ -389,7 +391,7 @@ impl BatchChecker {
         if self.is_paused {
             return Vec::new();
         }
-        self.attested_batch = attested_batch;
+        self.last_attested_batch = attested_batch;
         self.discard_attested_results(attested_batch);
         let (mut results, mut deferral_reason) = (Vec::new(), None);
         for (record, prechecked) in prechecked.into_iter().flat_map(PendingWork::wait) {
@@ -479,7 +481,7 @@ impl BatchChecker {
         let started_at = Instant::now();
         let replay_result = chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(drop));
         checked.statistics.total_us = saturating::micros(started_at.elapsed());
-        let (audit_every, is_accepted) = (self.settings.audit_every, replay_result.is_ok());
+        let (audit_every, is_accepted) = (self.settings.transactions_per_cache_audit, replay_result.is_ok());
         let pending_decomposition = self.workers.submit_proving(move || {
             let all: Vec<&Chunk> = chunks.iter().map(Collected::chunk).collect();
             let decomposition = Decomposition::from_chunks(&all, is_accepted, audit_every);
@@ -502,7 +504,7 @@ impl BatchChecker {
         checked.statistics.add(&report.statistics);
         checked.patterns = report.pattern_digests;
         checked.verdict = combine_verdicts(&checked.verdict, &report.verdict);
-        if !self.measures_time {
+        if !self.should_record_durations {
             (checked.statistics.solver_us, checked.statistics.total_us) = (0, 0);
         }
         checked.evidence_digest = Some(batch.evidence_digest);
@@ -530,7 +532,7 @@ impl BatchChecker {
         let retained_batches = replay.first_kept_batch()..record.head.batch;
         // Also write a checkpoint right after the replay has moved history to disk, because the checkpoint is smallest
         // then.
-        if std::mem::replace(&mut self.archive_move_count_at_checkpoint, replay.archive_moves())
+        if std::mem::replace(&mut self.archive_flush_count_at_checkpoint, replay.archive_moves())
             != replay.archive_moves()
             || self.transactions_since_checkpoint >= resident_transactions.max(CHECKPOINT_TRANSACTIONS_MIN)
             || is_checkpoint_stale(self.last_checkpoint_batch, &retained_batches, replay.forgets())
@@ -550,7 +552,7 @@ impl BatchChecker {
         let batch = self.replay.as_ref().map_or(0, |replay| replay.frontier().batch);
         if batch > 0
             && self.shared_state.batch_before_gap() == Some(batch)
-            && !self.files.checkpoint_path(batch).exists()
+            && !self.directory.checkpoint_path(batch).exists()
         {
             self.try_checkpoint();
         }
@@ -581,7 +583,7 @@ impl BatchChecker {
             |it: &Replay| it.frontier().standing == Standing::BetweenBatches && it.archive_fault().is_none();
         self.replay.as_ref().is_some_and(is_intact)
             && self.shared_state.has_attested()
-            && self.saved_checkpoints.iter().filter(|batch| **batch > self.attested_batch).count()
+            && self.checkpoint_batch_numbers.iter().filter(|batch| **batch > self.last_attested_batch).count()
                 < UNATTESTED_CHECKPOINTS_MAX
     }
 
@@ -590,8 +592,8 @@ impl BatchChecker {
     /// the batch must not be attested yet.
     fn ensure_resumable(&mut self) -> Result<(), String> {
         let Some(replay) = &self.replay else { return Ok(()) };
-        let (batch, newest) = (replay.frontier().batch, self.saved_checkpoints.last().copied().unwrap_or(0));
-        if batch <= self.attested_batch
+        let (batch, newest) = (replay.frontier().batch, self.checkpoint_batch_numbers.last().copied().unwrap_or(0));
+        if batch <= self.last_attested_batch
             || replay.first_kept_batch() <= newest + 1
             || self.has_injected_bug(InjectedBug::AttestedWithoutCheckpoint)
         {
@@ -599,7 +601,7 @@ impl BatchChecker {
         }
         // Defer the checkpoint only if earlier batches await attestation. A prover with a new key may need a checkpoint
         // for its very first batch, and would otherwise wait for ever.
-        if batch > self.attested_batch + 1 && !self.may_checkpoint() {
+        if batch > self.last_attested_batch + 1 && !self.may_checkpoint() {
             return Err(format!("the checkpoint at batch {batch} has to wait until the earlier batches are attested"));
         }
         self.reset_checkpoint_schedule();
@@ -617,16 +619,20 @@ impl BatchChecker {
         let replay = self.replay.as_ref().filter(|replay| replay.archive_fault().is_none());
         let replay = replay.ok_or_else(|| io::Error::other("the replay's archive has failed"))?;
         let batch = replay.frontier().batch;
-        if self.saved_checkpoints.last() == Some(&batch) && self.files.checkpoint_path(batch).exists() {
+        if self.checkpoint_batch_numbers.last() == Some(&batch) && self.directory.checkpoint_path(batch).exists() {
             return Ok(());
         }
-        let resume_from =
-            self.saved_checkpoints.iter().copied().rfind(|saved| *saved <= self.attested_batch).unwrap_or(0);
+        let resume_from = self
+            .checkpoint_batch_numbers
+            .iter()
+            .copied()
+            .rfind(|saved| *saved <= self.last_attested_batch)
+            .unwrap_or(0);
         // Delete old checkpoints first, in case the disk is full.
         self.remove_checkpoints(batch, resume_from);
-        self.files.save_replay(replay)?;
-        self.saved_checkpoints.retain(|saved| (resume_from..batch).contains(saved));
-        self.saved_checkpoints.push(batch);
+        self.directory.save_replay(replay)?;
+        self.checkpoint_batch_numbers.retain(|saved| (resume_from..batch).contains(saved));
+        self.checkpoint_batch_numbers.push(batch);
         self.remove_checkpoints(batch, resume_from);
         Ok(())
     }
@@ -636,10 +642,10 @@ impl BatchChecker {
     fn remove_checkpoints(&self, up_to: u64, resume_from: u64) {
         let last_needed = if self.has_injected_bug(InjectedBug::NeededCheckpointDeleted) { resume_from } else { up_to };
         let before_gap =
-            self.shared_state.batch_before_gap().map(|batch| self.files.newest_checkpoint_batch(batch)).transpose();
+            self.shared_state.batch_before_gap().map(|batch| self.directory.newest_checkpoint_batch(batch)).transpose();
         let removal_result = before_gap.and_then(|before_gap| {
             let is_needed = |batch| (resume_from..=last_needed).contains(&batch) || Some(batch) == before_gap;
-            self.files.remove_checkpoints(up_to, is_needed)
+            self.directory.remove_checkpoints(up_to, is_needed)
         });
         if let Err(fault) = removal_result {
             tracing::warn!(%fault, "old prover checkpoints cannot be deleted. Check the prover's disk");
@@ -647,7 +653,7 @@ impl BatchChecker {
     }
 
     fn has_injected_bug(&self, injected_bug: InjectedBug) -> bool {
-        injected_bugs::IS_ENABLED && self.injected_bug == Some(injected_bug)
+        injected_bugs::IS_BUG_INJECTION_ENABLED && self.injected_bug == Some(injected_bug)
     }
 
     fn publish_metrics(&self) {
@@ -655,7 +661,7 @@ impl BatchChecker {
         let (unspent, transactions) = self.replay.as_ref().map(Replay::counts).unwrap_or_default();
         self.shared_state.update_metrics(|metrics| {
             metrics.cached_pattern_count = count(self.prover.cache().len());
-            metrics.solver_replacement_count = self.prover.solver_statistics().replacement_count;
+            metrics.solver_replacement_count = self.prover.solver_statistics().solver_replacement_count;
             metrics.unspent_output_count = count(unspent);
             metrics.replayed_transaction_count = count(transactions);
         });
@@ -663,7 +669,7 @@ impl BatchChecker {
 }
 
 /// Verifies the signatures of all batches together, except the batches up to `attested_batch`, which are only replayed.
-fn precheck_unattested(
+fn precheck_unattested_batches(
     batches: Vec<BatchRecord>,
     attested_batch: u64,
     archive: Option<&dyn Archive>,

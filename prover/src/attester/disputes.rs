@@ -30,8 +30,8 @@ pub(crate) enum FaultSource {
 #[derive(Clone)]
 pub(crate) struct DisputeResolver {
     cluster_client: Client,
-    addresses: Arc<[String]>,
-    files: ProverDirectory,
+    node_addresses: Arc<[String]>,
+    directory: ProverDirectory,
     shared_state: Arc<ProverState>,
 }
 
@@ -44,8 +44,8 @@ impl DisputeResolver {
     ) -> Self {
         Self {
             cluster_client: cluster_client.clone(),
-            addresses: nodes.iter().map(|node| node.address.clone()).collect(),
-            files,
+            node_addresses: nodes.iter().map(|node| node.address.clone()).collect(),
+            directory: files,
             shared_state: shared,
         }
     }
@@ -86,7 +86,7 @@ impl DisputeResolver {
         for version in versions.iter().filter(|version| version.record != majority.record) {
             let reason = version.fault().unwrap_or_else(|| "it differs from the evidence of the majority".to_owned());
             for node in &version.endpoints {
-                self.save_rejected(*node, &version.record, &reason);
+                self.save_rejected_batch(*node, &version.record, &reason);
                 let description = self.report_faulty_node(*node, majority, &reason);
                 source_fault = source_fault.or((*node == source).then_some(description));
             }
@@ -103,7 +103,7 @@ impl DisputeResolver {
         verdict: &Verdict,
     ) -> FaultSource {
         let reason = &verdict.to_string();
-        self.save_rejected(source, record, reason);
+        self.save_rejected_batch(source, record, reason);
         let versions = self.cluster_client.versions_of_batch(source, record).await;
         let Some(source_version) = versions.iter().find(|version| version.record == *record) else {
             return FaultSource::Unknown(reason.to_owned());
@@ -118,7 +118,8 @@ impl DisputeResolver {
                 return FaultSource::Node(self.report_faulty_node(source, other, reason));
             }
             Some(_) | None
-                if source_version.endpoints.len() > 1 || self.is_only_source(source, source_version, verdict).await =>
+                if source_version.endpoints.len() > 1
+                    || self.is_only_node_serving_batch(source, source_version, verdict).await =>
             {
                 return FaultSource::Ledger;
             }
@@ -136,7 +137,7 @@ impl DisputeResolver {
     }
 
     fn address(&self, node: usize) -> &str {
-        self.addresses.get(node).map_or("", String::as_str)
+        self.node_addresses.get(node).map_or("", String::as_str)
     }
 
     fn is_faulty(&self, node: usize) -> bool {
@@ -146,10 +147,10 @@ impl DisputeResolver {
     /// Returns whether `source` is the only node that can supply the batch, so that its version must be taken as the
     /// ledger's. For a refutation about signatures or keys, which heads do not commit to, the cluster must also have
     /// only one voter.
-    async fn is_only_source(&self, source: usize, version: &ServedBatch, verdict: &Verdict) -> bool {
+    async fn is_only_node_serving_batch(&self, source: usize, version: &ServedBatch, verdict: &Verdict) -> bool {
         let refutation = if let Verdict::Refuted(counterexample) = verdict { Some(&**counterexample) } else { None };
-        (0..self.addresses.len()).all(|node| self.address(node) == self.address(source) || self.is_faulty(node))
-            && (!version.needs_second_node(refutation) || !self.cluster_client.has_several_voters().await)
+        (0..self.node_addresses.len()).all(|node| self.address(node) == self.address(source) || self.is_faulty(node))
+            && (!version.needs_cross_check(refutation) || !self.cluster_client.has_several_voters().await)
     }
 
     fn report_faulty_node(&self, faulty_node: usize, other: &ServedBatch, reason: &str) -> String {
@@ -169,12 +170,12 @@ impl DisputeResolver {
 
     /// Saves a rejected record to disk. Records from a node that is already marked as faulty are skipped, because that
     /// node could fill the disk.
-    fn save_rejected(&self, node: usize, record: &BatchRecord, reason: &str) {
+    fn save_rejected_batch(&self, node: usize, record: &BatchRecord, reason: &str) {
         let (node, batch) = (self.address(node), record.head.batch);
         if self.shared_state.is_faulty(node) {
             return;
         }
-        match self.files.save_refuted(node, record, reason) {
+        match self.directory.save_refuted_batch(node, record, reason) {
             Ok(path) => {
                 tracing::error!(node, batch, why = reason, evidence = %path.display(), "evidence was rejected and saved")
             }

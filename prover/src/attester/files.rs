@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 
-use checker::archive::{Archive, OpenArchive};
+use checker::archive::{Archive, OpenArchiveFn};
 use checker::checkpoint::{self, InMemoryCheckpoint};
 use checker::{Frontier, Replay, ReplayCheckpoint};
 use ledger::batch::BatchRecord;
@@ -41,16 +41,16 @@ const CONCURRENT_EXPORTS_MAX: usize = 2;
 #[derive(Debug, Clone, Copy)]
 pub struct ReplayArchiveOptions {
     /// Opens archives in the prover's directory.
-    pub open: OpenArchive,
+    pub open_archive: OpenArchiveFn,
     /// The number of recent history rows that the replay retains in memory. See
     /// [`checker::archive::ARCHIVE_THRESHOLD_ROWS`].
-    pub recent_row_count: usize,
+    pub in_memory_row_count: usize,
 }
 
 /// Whether a prover has run in this directory. Checkpoint files are ignored, because an operator may have copied them
 /// there.
 #[must_use]
-pub fn is_used_directory(directory: &Path) -> bool {
+pub fn is_initialised_prover_directory(directory: &Path) -> bool {
     [LEGACY_PATTERNS_FILE, SCRATCH_DIRECTORY].iter().any(|name| directory.join(name).exists())
 }
 
@@ -79,14 +79,14 @@ impl ProverDirectory {
     }
 
     fn open_archive(&self, archiving: ReplayArchiveOptions, saved: Option<&Path>) -> io::Result<Arc<dyn Archive>> {
-        (archiving.open)(&self.directory.join(SCRATCH_DIRECTORY), saved)
+        (archiving.open_archive)(&self.directory.join(SCRATCH_DIRECTORY), saved)
     }
 
     /// Creates a replay that starts from the empty ledger.
     pub(crate) fn genesis_replay(&self, seed: u64) -> io::Result<Replay> {
         let replay = Replay::genesis(self.cluster, 0, seed);
         let Some(archiving) = self.archive_options else { return Ok(replay) };
-        Ok(replay.with_archive(self.open_archive(archiving, None)?, archiving.recent_row_count))
+        Ok(replay.with_archive(self.open_archive(archiving, None)?, archiving.in_memory_row_count))
     }
 
     /// Writes a checkpoint, which is durable when this returns. Fails if the replay is inside a batch.
@@ -165,7 +165,7 @@ impl ProverDirectory {
                     self.cluster,
                     0,
                     archive,
-                    archiving.recent_row_count,
+                    archiving.in_memory_row_count,
                 )?
             }
             None => self.read_replay(file, 0)?,
@@ -270,7 +270,7 @@ impl ProverDirectory {
             self.cluster,
             seed,
             self.open_archive(archiving, archive_path.as_deref())?,
-            archiving.recent_row_count,
+            archiving.in_memory_row_count,
         )?)
     }
 
@@ -293,7 +293,7 @@ impl ProverDirectory {
 
     /// Saves the record of a batch that could not be proved, with the address of the node that sent it and the reason.
     /// Returns the file's path.
-    pub(crate) fn save_refuted(&self, node: &str, record: &BatchRecord, reason: &str) -> io::Result<PathBuf> {
+    pub(crate) fn save_refuted_batch(&self, node: &str, record: &BatchRecord, reason: &str) -> io::Result<PathBuf> {
         let bytes = record.encode();
         let name = Hash::from_bytes(tagged_hash(b"seriatim refuted", &[&bytes])).to_string();
         let path =
@@ -347,8 +347,8 @@ mod tests {
     fn saving_a_checkpoint_again_on_a_full_disk_does_not_destroy_it() {
         let (directory, cluster) = (tempfile::tempdir().unwrap(), ClusterId::of_name("files"));
         let archiving = ReplayArchiveOptions {
-            open: |_, _| Ok(Arc::new(FixedArchive { is_disk_full: true })),
-            recent_row_count: 1,
+            open_archive: |_, _| Ok(Arc::new(FixedArchive { is_disk_full: true })),
+            in_memory_row_count: 1,
         };
         let files = ProverDirectory::new(directory.path().to_owned(), cluster).with_archiving(Some(archiving));
         let (archive, mut bytes) = (FixedArchive { is_disk_full: false }, Vec::new());

@@ -15,7 +15,7 @@ use proto::Problem;
 #[derive(Debug, Default)]
 pub(super) struct VerdictIndex {
     /// The number of the last attestation that was read.
-    last_read_attestation: u64,
+    last_read_attestation_number: u64,
     /// The first batch that the ledger retains.
     pub(super) earliest_batch: u64,
     verdicts_by_prover: BTreeMap<Party, ProverVerdicts>,
@@ -33,7 +33,9 @@ pub(super) struct ProverVerdicts {
 impl VerdictIndex {
     /// Reads the attestations that were added since the last call.
     pub(super) async fn update(&mut self, client: &Client) -> Result<(), Problem> {
-        client.for_each_attestation(self.last_read_attestation.saturating_add(1), |found| self.add(&found)).await?;
+        client
+            .for_each_attestation(self.last_read_attestation_number.saturating_add(1), |found| self.add(&found))
+            .await?;
         self.earliest_batch = match client.attestations_of(1).await {
             Ok(_) => 1,
             Err(problem) => problem.earliest_batch.ok_or(problem)?,
@@ -42,7 +44,7 @@ impl VerdictIndex {
     }
 
     fn add(&mut self, Numbered { number, attestation }: &Numbered) {
-        self.last_read_attestation = *number;
+        self.last_read_attestation_number = *number;
         let verdict = &attestation.findings.verdict;
         if !verdict.is_proved() && attestation.verify_signature(&[attestation.prover]).is_err() {
             return;

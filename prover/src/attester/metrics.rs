@@ -51,7 +51,7 @@ pub struct AttesterMetrics {
     /// time to its attestation.
     pub lag_percentiles_ms: [f64; 3],
     /// The addresses of nodes that served invalid data, each with a description of the fault.
-    pub faulty_nodes: BTreeMap<String, String>,
+    pub faults_by_node_address: BTreeMap<String, String>,
     /// The reason why the prover cannot make progress; `None` if it is running normally.
     pub stuck_reason: Option<String>,
 }
@@ -59,7 +59,7 @@ pub struct AttesterMetrics {
 #[derive(Debug, Default)]
 struct ProverStateInner {
     metrics: AttesterMetrics,
-    lags_ms: VecDeque<u64>,
+    attestation_lags_ms: VecDeque<u64>,
     proved_heads: BTreeMap<u64, Head>,
     /// The nodes that did not respond to the last request.
     unreachable_nodes: BTreeSet<String>,
@@ -74,7 +74,7 @@ pub(crate) struct ProverState {
 impl ProverState {
     pub(crate) fn metrics(&self) -> AttesterMetrics {
         let inner = self.inner.lock();
-        let mut lags: Vec<u64> = inner.lags_ms.iter().copied().collect();
+        let mut lags: Vec<u64> = inner.attestation_lags_ms.iter().copied().collect();
         lags.sort_unstable();
         let percentile = |percent: usize| {
             let index = lags.len().saturating_sub(1) * percent / 100;
@@ -123,9 +123,9 @@ impl ProverState {
     /// Records the attestation lag of batches with these log times, whose attestation has just been committed.
     pub(crate) fn record_attestation_lag(&self, now_ms: u64, log_times_ms: impl Iterator<Item = u64>) {
         let mut inner = self.inner.lock();
-        inner.lags_ms.extend(log_times_ms.map(|log_time| now_ms.saturating_sub(log_time)));
-        while inner.lags_ms.len() > LAG_SAMPLES_MAX {
-            inner.lags_ms.pop_front();
+        inner.attestation_lags_ms.extend(log_times_ms.map(|log_time| now_ms.saturating_sub(log_time)));
+        while inner.attestation_lags_ms.len() > LAG_SAMPLES_MAX {
+            inner.attestation_lags_ms.pop_front();
         }
     }
 
@@ -133,8 +133,8 @@ impl ProverState {
     /// the first.
     pub(crate) fn mark_faulty(&self, node: &str, description: String) -> bool {
         let mut inner = self.inner.lock();
-        let new = !inner.metrics.faulty_nodes.contains_key(node);
-        inner.metrics.faulty_nodes.entry(node.to_owned()).or_insert(description);
+        let new = !inner.metrics.faults_by_node_address.contains_key(node);
+        inner.metrics.faults_by_node_address.entry(node.to_owned()).or_insert(description);
         new
     }
 
@@ -153,6 +153,6 @@ impl ProverState {
     }
 
     pub(crate) fn is_faulty(&self, node: &str) -> bool {
-        self.inner.lock().metrics.faulty_nodes.contains_key(node)
+        self.inner.lock().metrics.faults_by_node_address.contains_key(node)
     }
 }

@@ -11,10 +11,10 @@ use super::batch_checker::CheckedBatch;
 
 /// The number of checked batches that triggers an immediate attestation. It is below an attestation's limit, to leave
 /// room for batches that are still being checked.
-pub(crate) const BATCHES_MAX: usize = 256;
+pub(crate) const UNATTESTED_BATCHES_MAX: usize = 256;
 /// The number of accumulated pattern hashes (32 bytes each) that triggers an immediate attestation. The last batch may
 /// take the total above this limit.
-const PATTERNS_MAX: usize = 2_048;
+const UNATTESTED_PATTERNS_MAX: usize = 2_048;
 
 /// Consecutive batches that have been checked but not yet attested.
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl UnattestedBatches {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.batches.len() >= BATCHES_MAX || self.patterns.len() >= PATTERNS_MAX
+        self.batches.len() >= UNATTESTED_BATCHES_MAX || self.patterns.len() >= UNATTESTED_PATTERNS_MAX
     }
 
     pub(crate) fn take(&mut self) -> Self {

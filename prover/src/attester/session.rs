@@ -37,22 +37,22 @@ const IN_FLIGHT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// while the current job runs.
 const JOB_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// The capacity of the checker thread's reply channel, which also limits the number of outstanding jobs.
-const REPLIES_MAX: usize = 32;
+const CHECKER_REPLY_QUEUE_CAPACITY: usize = 32;
 /// The fixed size that is charged for each record in addition to its bundle. It is deliberately an overestimate, so
 /// that all batches in flight fit into one attestation.
 const RECORD_OVERHEAD_BYTES: usize = 32 * 1024;
 const _: () = assert!(
-    run::BATCHES_MAX + (IN_FLIGHT_BYTES_MAX + JOB_BYTES_MAX) / RECORD_OVERHEAD_BYTES + 1
-        < checker::attestation::BATCHES_MAX,
+    run::UNATTESTED_BATCHES_MAX + (IN_FLIGHT_BYTES_MAX + JOB_BYTES_MAX) / RECORD_OVERHEAD_BYTES + 1
+        < checker::attestation::BATCHES_PER_ATTESTATION_MAX,
     "the batches in flight when a run is full have to fit into its attestation"
 );
 /// The pause before the prover reads more evidence once it has caught up, so that small batches accumulate. Waking up
 /// for each small batch would cost as much as proving it. The pause is a fraction of the attestation interval.
-const EVIDENCE_LINGER: Duration = Duration::from_millis(100);
+const EVIDENCE_READ_DELAY: Duration = Duration::from_millis(100);
 /// The minimum interval between the prover's attempts to start following the ledger.
 const SESSION_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The maximum pause between retries while the prover cannot obtain the next batch that it needs.
-const BLOCKED_PAUSE_MAX: Duration = Duration::from_secs(30);
+const MISSING_HISTORY_RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// How often the prover asks the ledger for proof gaps, which are batches that were skipped or pruned without enough
 /// proofs.
 const GAP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -69,14 +69,14 @@ enum SessionEnd {
     /// The session was interrupted. A new session must start and ask the ledger where to continue.
     Retry(String),
     /// The session has reached its final batch, which is the end of a proof gap or of the archive.
-    Completed(u64),
+    FinalBatchReached(u64),
     /// A node has pruned a batch that the session needs.
     Pruned(Problem),
     /// The prover cannot continue until another prover supplies a checkpoint, or the archive supplies the missing
     /// batches.
-    Blocked(String),
+    HistoryUnavailable(String),
     /// The prover cannot make progress until it is restarted.
-    Stuck(String),
+    RestartRequired(String),
     /// A shutdown was requested, and all proved batches are attested.
     Stopped,
 }
@@ -95,12 +95,12 @@ impl From<Problem> for SessionEnd {
 /// prover, whereas a single mismatched node is only skipped.
 fn classify_cluster_failure(problem: Problem) -> SessionEnd {
     match LedgerMismatch::of(&problem) {
-        Some(LedgerMismatch::OtherIncarnation) => SessionEnd::Stuck(format!(
+        Some(LedgerMismatch::OtherIncarnation) => SessionEnd::RestartRequired(format!(
             "{}. When restarted, the prover makes this comparison and lists any checkpoints that are ahead of \
              the ledger",
             problem.message
         )),
-        Some(LedgerMismatch::SeveralLedgers) => SessionEnd::Stuck(problem.message),
+        Some(LedgerMismatch::SeveralLedgers) => SessionEnd::RestartRequired(problem.message),
         Some(_) | None => problem.into(),
     }
 }
@@ -112,10 +112,10 @@ struct LedgerFollower {
     /// The index of the node that currently supplies the evidence.
     current_node_index: usize,
     dependencies: AttesterDependencies,
-    jobs: mpsc::Sender<CheckRequest>,
-    files: ProverDirectory,
+    check_requests: mpsc::Sender<CheckRequest>,
+    directory: ProverDirectory,
     dispute_resolver: DisputeResolver,
-    verdicts: VerdictIndex,
+    verdict_index: VerdictIndex,
     shared_state: Arc<ProverState>,
     /// The batch after which this process first started following the ledger. After a reconnection, it resumes at the
     /// same batch until one of its attestations has committed.
@@ -148,10 +148,10 @@ pub(crate) async fn follow_ledger(
         nodes,
         current_node_index: 0,
         dependencies,
-        jobs,
-        files,
+        check_requests: jobs,
+        directory: files,
         dispute_resolver: disputes,
-        verdicts: VerdictIndex::default(),
+        verdict_index: VerdictIndex::default(),
         shared_state: shared,
         first_session_start_batch: first_start_batch,
         unconfirmed_checkpoints: unconfirmed,
@@ -169,9 +169,9 @@ pub(crate) async fn follow_ledger(
         () = stop_timeout => {}
     }
     // The checker thread exits once its queue is empty and all senders are dropped.
-    let LedgerFollower { jobs, .. } = follower;
+    let LedgerFollower { check_requests: jobs, .. } = follower;
     let (reply_to, mut replies) = mpsc::channel(1);
-    drop(jobs.send(CheckRequest::Restore { batch_max: u64::MAX, from_scratch: false, reply_to }).await);
+    drop(jobs.send(CheckRequest::RestoreReplay { batch_max: u64::MAX, from_scratch: false, reply_to }).await);
     drop(jobs);
     while replies.recv().await.is_some() {}
 }
@@ -183,7 +183,7 @@ async fn stop_requested(stopped: &mut watch::Receiver<bool>) {
 
 /// The state of the batch checker after it has been restored for a new session.
 struct RestoredChecker {
-    start: Frontier,
+    start_frontier: Frontier,
     /// The batches that have already been checked but may not have been attested.
     unattested_batches: Vec<CheckedBatch>,
     /// The reason why the batch after `unattested_batches` cannot be attested yet.
@@ -196,7 +196,7 @@ struct RestoredChecker {
 struct Session {
     node: NodeClient,
     /// The last batch that this prover's committed attestations cover.
-    attested_batch: u64,
+    last_attested_batch: u64,
     attested_frontier: Option<Frontier>,
     evidence: BoxStream<'static, Result<BatchRecord, Problem>>,
     /// The last batch that the node has sent.
@@ -210,12 +210,12 @@ struct Session {
     next_read_at: Instant,
     unattested_batches: UnattestedBatches,
     /// The hash of the last attestation, which the next attestation must carry as its predecessor.
-    last_attestation: Hash,
+    last_attestation_hash: Hash,
     in_flight_attestation: Option<BoxFuture<'static, Result<Attestation, Problem>>>,
     /// When the next attestation may be submitted.
     next_attestation_at: Instant,
     /// The final batch of the session, or `u64::MAX` if the session follows the ledger indefinitely.
-    last_batch: u64,
+    stop_after_batch: u64,
     /// Whether the session proves earlier batches to close a proof gap. Such attestations are not part of this key's
     /// attestation chain.
     is_backfill: bool,
@@ -237,11 +237,11 @@ impl LedgerFollower {
                     let (is_backfill, attestations) =
                         (session.is_backfill, self.shared_state.metrics().attestation_count);
                     let end = self.run_session(session, &mut stopped).await;
-                    if matches!(end, SessionEnd::Completed(_))
+                    if matches!(end, SessionEnd::FinalBatchReached(_))
                         || self.shared_state.metrics().attestation_count > attestations
                     {
                         blocked_pause = SESSION_INTERVAL_MIN;
-                        self.recovery.gap_retry.take_if(|_| is_backfill);
+                        self.recovery.backfill_retry_time_and_backoff.take_if(|_| is_backfill);
                     } else if is_backfill {
                         self.postpone_backfill();
                     }
@@ -258,15 +258,17 @@ impl LedgerFollower {
             }
             match end {
                 SessionEnd::Stopped => return,
-                SessionEnd::Stuck(reason) => break reason,
-                SessionEnd::Completed(batch) => tracing::info!(batch, "reached the end of a gap or of the archive"),
+                SessionEnd::RestartRequired(reason) => break reason,
+                SessionEnd::FinalBatchReached(batch) => {
+                    tracing::info!(batch, "reached the end of a gap or of the archive")
+                }
                 SessionEnd::Retry(reason) | SessionEnd::Pruned(Problem { message: reason, .. }) => {
                     tracing::info!(why = reason, "following the ledger was interrupted: retrying");
                 }
-                SessionEnd::Blocked(reason) => {
+                SessionEnd::HistoryUnavailable(reason) => {
                     tracing::error!(why = reason, "the prover is stuck: retrying");
                     self.shared_state.update_metrics(|metrics| metrics.stuck_reason = Some(reason));
-                    blocked_pause = BLOCKED_PAUSE_MAX.min(2 * blocked_pause);
+                    blocked_pause = MISSING_HISTORY_RETRY_DELAY_MAX.min(2 * blocked_pause);
                     next_due = Instant::now() + blocked_pause;
                 }
             }
@@ -282,21 +284,22 @@ impl LedgerFollower {
     }
 
     async fn start_session(&mut self) -> Result<Session, SessionEnd> {
-        let chain = self.find_chain_position().await?;
+        let chain = self.find_resume_point().await?;
         let node = self
             .nodes
             .get(self.current_node_index)
             .cloned()
-            .ok_or_else(|| SessionEnd::Stuck("no node is configured".to_owned()))?;
-        let at_most = chain.rewind_to_batch.or(chain.last_batch).or(self.first_session_start_batch).unwrap_or(u64::MAX);
+            .ok_or_else(|| SessionEnd::RestartRequired("no node is configured".to_owned()))?;
+        let at_most =
+            chain.rewind_to_batch.or(chain.resume_after_batch).or(self.first_session_start_batch).unwrap_or(u64::MAX);
         let from_scratch = std::mem::take(&mut self.must_reload_checkpoint) || chain.rewind_to_batch.is_some();
         let mut restored = self.restore_checker(at_most, from_scratch).await?;
         if let Some(first) = restored.unattested_batches.first() {
             // Cached verdicts depend on the node that sent the evidence, so check that the current node has the same
             // batch.
             let continues_chain = chain.frontier.is_none_or(|after| after == first.frontier_before);
-            let batch = restored.start.batch;
-            match continuity::confirm_batch(std::slice::from_ref(&node), &restored.start).await {
+            let batch = restored.start_frontier.batch;
+            match continuity::confirm_batch(std::slice::from_ref(&node), &restored.start_frontier).await {
                 BatchConfirmation::Confirmed if continues_chain => {}
                 BatchConfirmation::Unknown if continues_chain && self.nodes.len() > 1 => {
                     return Err(SessionEnd::Retry(format!(
@@ -317,7 +320,8 @@ impl LedgerFollower {
                 }
             }
         }
-        let RestoredChecker { start, unattested_batches: unattested, deferral_reason, replies } = restored;
+        let RestoredChecker { start_frontier: start, unattested_batches: unattested, deferral_reason, replies } =
+            restored;
         let best_checkpoint = self.newest_checkpoint_batch(at_most)?;
         if from_scratch {
             self.recovery.unusable_checkpoints = (start.batch + 1..=best_checkpoint).into();
@@ -329,7 +333,7 @@ impl LedgerFollower {
         // Resume after the last committed attestation. If there is none, resume where this process first started,
         // because all batches checked since then still need attesting.
         let first_start_batch = *self.first_session_start_batch.get_or_insert(start.batch);
-        let attested_batch = chain.last_batch.unwrap_or(first_start_batch);
+        let attested_batch = chain.resume_after_batch.unwrap_or(first_start_batch);
         tracing::info!(
             node = node.address,
             replay = start.batch,
@@ -351,7 +355,7 @@ impl LedgerFollower {
         };
         let mut session = Session {
             node,
-            attested_batch,
+            last_attested_batch: attested_batch,
             attested_frontier: chain.frontier,
             evidence,
             last_received_batch: start.batch,
@@ -360,10 +364,10 @@ impl LedgerFollower {
             in_flight_bytes: 0,
             next_read_at: Instant::now(),
             unattested_batches: UnattestedBatches::default(),
-            last_attestation: chain.last_attestation,
+            last_attestation_hash: chain.last_attestation_hash,
             in_flight_attestation: None,
             next_attestation_at: Instant::now(),
-            last_batch: chain.backfill_last_batch.into_iter().chain(archived_until).min().unwrap_or(u64::MAX),
+            stop_after_batch: chain.backfill_last_batch.into_iter().chain(archived_until).min().unwrap_or(u64::MAX),
             is_backfill: chain.backfill_last_batch.is_some(),
             is_reading_archive: archived_until.is_some(),
         };
@@ -387,11 +391,11 @@ impl LedgerFollower {
 
     /// Asks the batch checker to restore its replay to the batch from which the session must continue.
     async fn restore_checker(&mut self, at_most: u64, from_scratch: bool) -> Result<RestoredChecker, SessionEnd> {
-        let (sender, mut replies) = mpsc::channel(REPLIES_MAX);
-        self.send_job(CheckRequest::Restore { batch_max: at_most, from_scratch, reply_to: sender }).await?;
+        let (sender, mut replies) = mpsc::channel(CHECKER_REPLY_QUEUE_CAPACITY);
+        self.send_job(CheckRequest::RestoreReplay { batch_max: at_most, from_scratch, reply_to: sender }).await?;
         match replies.recv().await {
-            Some(CheckReply::Restored {
-                start,
+            Some(CheckReply::ReplayRestored {
+                start_frontier: start,
                 checkpoint_frontiers,
                 unattested_batches: unattested,
                 deferral_reason,
@@ -402,9 +406,9 @@ impl LedgerFollower {
                     // different history would make valid evidence look invalid.
                     self.unconfirmed_checkpoints.push(start);
                 }
-                Ok(RestoredChecker { start, unattested_batches: unattested, deferral_reason, replies })
+                Ok(RestoredChecker { start_frontier: start, unattested_batches: unattested, deferral_reason, replies })
             }
-            Some(CheckReply::Failed(reason)) => Err(SessionEnd::Stuck(reason)),
+            Some(CheckReply::Failed(reason)) => Err(SessionEnd::RestartRequired(reason)),
             Some(CheckReply::Processed { .. }) | None => Err(checker_exited_error()),
         }
     }
@@ -419,12 +423,12 @@ impl LedgerFollower {
                 BatchConfirmation::Confirmed => {}
                 BatchConfirmation::Unknown => unconfirmed.push(*frontier),
                 BatchConfirmation::Denied => {
-                    denied.push(self.files.checkpoint_path(frontier.batch).display().to_string())
+                    denied.push(self.directory.checkpoint_path(frontier.batch).display().to_string())
                 }
             }
         }
         if !denied.is_empty() {
-            return Err(SessionEnd::Stuck(format!(
+            return Err(SessionEnd::RestartRequired(format!(
                 "the ledger is not the one that this prover followed: no node's history matches the prover \
                  checkpoints {}. If the ledger was restored from an older backup, remove these files and restart \
                  the prover. Otherwise, acknowledged history was lost or falsified: keep the files as evidence",
@@ -444,11 +448,11 @@ impl LedgerFollower {
     async fn run_session(&mut self, mut session: Session, stopped: &mut watch::Receiver<bool>) -> SessionEnd {
         let mut gap_check_due = Instant::now() + GAP_CHECK_INTERVAL;
         loop {
-            if session.last_received_batch >= session.last_batch {
-                let done = SessionEnd::Completed(session.last_batch);
+            if session.last_received_batch >= session.stop_after_batch {
+                let done = SessionEnd::FinalBatchReached(session.stop_after_batch);
                 return self.finish(session).await.err().unwrap_or(done);
             }
-            let follows_ledger = session.last_batch == u64::MAX;
+            let follows_ledger = session.stop_after_batch == u64::MAX;
             let Session {
                 evidence,
                 replies,
@@ -484,7 +488,7 @@ impl LedgerFollower {
                 }
                 () = sleep(LAG_CHECK_INTERVAL) => self.check_lag(&mut session),
                 () = sleep_until(gap_check_due), if follows_ledger => {
-                    let gap_check_result = self.check_gaps(&mut session).await;
+                    let gap_check_result = self.check_for_proof_gaps(&mut session).await;
                     gap_check_due = Instant::now() + GAP_CHECK_INTERVAL;
                     gap_check_result
                 }
@@ -497,8 +501,8 @@ impl LedgerFollower {
 
     /// Ends the session if the ledger has a proof gap that this prover may be able to close. Request failures are
     /// ignored, because [`Self::check_lag`] detects a failed node.
-    async fn check_gaps(&self, session: &mut Session) -> Result<(), SessionEnd> {
-        let coverage = timeout(LAG_CHECK_INTERVAL, session.node.client.coverage(Consistency::Local)).await;
+    async fn check_for_proof_gaps(&self, session: &mut Session) -> Result<(), SessionEnd> {
+        let coverage = timeout(LAG_CHECK_INTERVAL, session.node.client.proof_coverage(Consistency::Local)).await;
         match coverage.ok().and_then(Result::ok).map(|coverage| self.closable_gaps(&coverage)) {
             Some(gaps) if !gaps.is_empty() => {
                 self.flush_attestations(session).await?;
@@ -549,7 +553,7 @@ impl LedgerFollower {
     }
 
     async fn send_job(&self, job: CheckRequest) -> Result<(), SessionEnd> {
-        self.jobs.send(job).await.map_err(|_closed| checker_exited_error())
+        self.check_requests.send(job).await.map_err(|_closed| checker_exited_error())
     }
 
     /// Sends the batch checker the next batch, together with any later batches that have already arrived.
@@ -565,19 +569,20 @@ impl LedgerFollower {
         if take_ready_batches(&mut session.evidence, JOB_BYTES_MAX, estimated_bytes, &mut batches)
             && !session.is_reading_archive
         {
-            session.next_read_at = Instant::now() + EVIDENCE_LINGER;
+            session.next_read_at = Instant::now() + EVIDENCE_READ_DELAY;
         }
-        batches.retain(|record| record.head.batch <= session.last_batch);
+        batches.retain(|record| record.head.batch <= session.stop_after_batch);
         let newest = batches.last().map_or(0, |record| record.head.batch);
         self.shared_state.update_metrics(|it| (it.newest_batch, it.stuck_reason) = (it.newest_batch.max(newest), None));
         (session.last_received_batch, session.lagging_since) = (newest, None);
         // Charge a minimum size per job, so that the reply channel always has room for all responses.
-        let job_bytes = batches.iter().map(estimated_bytes).sum::<usize>().max(IN_FLIGHT_BYTES_MAX / REPLIES_MAX);
+        let job_bytes =
+            batches.iter().map(estimated_bytes).sum::<usize>().max(IN_FLIGHT_BYTES_MAX / CHECKER_REPLY_QUEUE_CAPACITY);
         session.in_flight_bytes += job_bytes;
         self.send_job(CheckRequest::ProcessBatches {
             batches,
             bytes: job_bytes,
-            attested_batch: session.attested_batch,
+            attested_batch: session.last_attested_batch,
         })
         .await
     }
@@ -586,8 +591,8 @@ impl LedgerFollower {
     async fn handle_reply(&mut self, reply: Option<CheckReply>, session: &mut Session) -> Result<(), SessionEnd> {
         let (followed, bytes) = match reply {
             Some(CheckReply::Processed { results: followed, bytes }) => (followed, bytes),
-            Some(CheckReply::Failed(reason)) => return Err(SessionEnd::Stuck(reason)),
-            Some(CheckReply::Restored { .. }) | None => return Err(checker_exited_error()),
+            Some(CheckReply::Failed(reason)) => return Err(SessionEnd::RestartRequired(reason)),
+            Some(CheckReply::ReplayRestored { .. }) | None => return Err(checker_exited_error()),
         };
         session.in_flight_bytes = session.in_flight_bytes.saturating_sub(bytes);
         for followed in followed {
@@ -670,7 +675,7 @@ impl LedgerFollower {
         if !advanced {
             // Restore the replay to the batch before the rejected batch, which also saves a checkpoint there.
             self.restore_checker(previous_batch, true).await?;
-            return Err(SessionEnd::Stuck(message));
+            return Err(SessionEnd::RestartRequired(message));
         }
         if is_first_gap {
             return Err(SessionEnd::Retry(format!("returning to save a checkpoint before the unproved batch {batch}")));
@@ -687,7 +692,7 @@ impl LedgerFollower {
             timeout(LAG_TIMEOUT, fetch).await.unwrap_or(Ok(None))?.filter(|record| record.head == checked.head);
         let record =
             record.ok_or_else(|| SessionEnd::Retry(format!("node {} did not resend batch {batch}", node.address)))?;
-        match self.files.save_refuted(&node.address, &record, &checked.verdict.to_string()) {
+        match self.directory.save_refuted_batch(&node.address, &record, &checked.verdict.to_string()) {
             Ok(path) => tracing::warn!(batch, evidence = %path.display(), "saved the evidence of an unproved batch"),
             Err(fault) => tracing::error!(batch, %fault, "the evidence of an unproved batch cannot be saved"),
         }
@@ -696,13 +701,13 @@ impl LedgerFollower {
 
     /// Records that an attestation was committed, which makes it the predecessor of the next attestation.
     fn handle_committed_attestation(&self, attestation: &Attestation, session: &mut Session) {
-        session.attested_batch = attestation.findings.statement.last_batch;
+        session.last_attested_batch = attestation.findings.statement.last_batch;
         if !session.is_backfill {
-            session.last_attestation = attestation.hash();
+            session.last_attestation_hash = attestation.hash();
         }
         self.shared_state.update_metrics(|metrics| {
             metrics.attestation_count += 1;
-            metrics.last_attested_batch = metrics.last_attested_batch.max(session.attested_batch);
+            metrics.last_attested_batch = metrics.last_attested_batch.max(session.last_attested_batch);
         });
     }
 
@@ -716,7 +721,7 @@ impl LedgerFollower {
     ) -> SessionEnd {
         match self.dispute_resolver.find_fault_source(self.current_node_index, record, verdict).await {
             FaultSource::Node(reason) => SessionEnd::Retry(reason),
-            FaultSource::Ledger => SessionEnd::Stuck(verdict.to_string()),
+            FaultSource::Ledger => SessionEnd::RestartRequired(verdict.to_string()),
             // The dispute may stay unresolved for a long time, so attest the earlier batches now.
             FaultSource::Unknown(reason) => {
                 self.flush_attestations(session).await.err().unwrap_or(SessionEnd::Retry(reason))
@@ -737,7 +742,7 @@ impl LedgerFollower {
 
     fn end_after_faulty_node(&self, reason: &str) -> SessionEnd {
         if self.nodes.iter().all(|node| self.shared_state.is_faulty(&node.address)) {
-            return SessionEnd::Stuck(format!("every node sent invalid data; last error: {reason}"));
+            return SessionEnd::RestartRequired(format!("every node sent invalid data; last error: {reason}"));
         }
         SessionEnd::Retry(reason.to_owned())
     }
@@ -749,8 +754,10 @@ impl LedgerFollower {
         session: &Session,
     ) -> BoxFuture<'static, Result<Attestation, Problem>> {
         let log_times = batches.log_times_ms();
-        let (findings, is_archived) =
-            (batches.into_findings(self.options.cluster, session.last_attestation), session.is_reading_archive);
+        let (findings, is_archived) = (
+            batches.into_findings(self.options.cluster, session.last_attestation_hash),
+            session.is_reading_archive,
+        );
         let key = self.options.key.clone();
         let (client, shared, clock) =
             (self.cluster_client.clone(), Arc::clone(&self.shared_state), Arc::clone(&self.dependencies.clock));
@@ -826,7 +833,7 @@ fn take_ready_batches<T: Send + 'static>(
 }
 
 fn checker_exited_error() -> SessionEnd {
-    SessionEnd::Stuck("the prover's thread has exited".to_owned())
+    SessionEnd::RestartRequired("the prover's thread has exited".to_owned())
 }
 
 #[cfg(test)]

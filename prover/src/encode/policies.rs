@@ -5,8 +5,10 @@ use ledger::policy::RecoveryClock;
 use z3::ast::{Bool, Int};
 
 use super::Encoder;
-use crate::formula::{all, bool_literal, number, sum};
-use crate::pattern::policies::{KeyClass, PolicyChangePattern, PolicyOrderPattern, QuorumPattern, SigningPurpose};
+use crate::formula::{all, bool_literal, int_literal, sum};
+use crate::pattern::policies::{
+    KeyEquivalenceClass, PolicyChangePattern, PolicyOrderPattern, QuorumPattern, SigningPurpose,
+};
 
 // The index of each key role in the role and threshold arrays of a `QuorumPattern`.
 const SPEND_ROLE: usize = 0;
@@ -15,35 +17,38 @@ const RECOVERY_ROLE: usize = 2;
 
 impl Encoder<'_> {
     pub(super) fn encode_policy_order(&mut self, pattern: &PolicyOrderPattern) {
-        let mut in_force = self.assume_number("initial_policy", pattern.initial_policy.into());
+        let mut in_force = self.define_int_constant("initial_policy", pattern.initial_policy_number.into());
         for (index, access) in pattern.accesses.iter().enumerate() {
-            let observed_policy = self.assume_number(&format!("observed_{index}"), access.observed_policy.into());
+            let observed_policy = self.define_int_constant(&format!("observed_{index}"), access.observed_policy.into());
             let cause = match access.observed_policy {
                 0 => "the transaction assumes that there is no policy, but there is one",
                 _ => "the named policy is not in force",
             };
             self.require_for_element(index, Admission, &observed_policy.eq(&in_force), cause);
             if let Some(written) = access.written_policy {
-                in_force = self.assume_number(&format!("written_{index}"), written.into());
+                in_force = self.define_int_constant(&format!("written_{index}"), written.into());
             }
         }
     }
 
     pub(super) fn encode_quorum(&mut self, pattern: &QuorumPattern) {
-        let classes: Vec<(KeyClass, Int)> = (pattern.key_counts.iter().enumerate())
-            .map(|(index, (class, count))| (*class, self.assume_number(&format!("keys_{index}"), *count)))
+        let classes: Vec<(KeyEquivalenceClass, Int)> = (pattern.key_count_per_class.iter().enumerate())
+            .map(|(index, (class, count))| (*class, self.define_int_constant(&format!("keys_{index}"), *count)))
             .collect();
-        let count = |counts: &dyn Fn(&KeyClass) -> bool| {
+        let count = |counts: &dyn Fn(&KeyEquivalenceClass) -> bool| {
             sum(&classes.iter().filter(|(class, _)| counts(class)).map(|(_, keys)| keys.clone()).collect::<Vec<_>>())
         };
         let reaches = |keys: Int, threshold: Option<u8>| {
             threshold.map_or_else(|| bool_literal(false), |threshold| keys.ge(Int::from_i64(threshold.into())))
         };
-        let in_either = |key: &KeyClass| key.current_roles.contains(&true) || key.proposed_roles.contains(&true);
-        let (may_sign, required): (&dyn Fn(&KeyClass) -> bool, _) = match pattern.purpose {
-            SigningPurpose::Spend => {
-                (&|key| key.current_roles[SPEND_ROLE], Some((SPEND_ROLE, "too few spend keys have signed")))
-            }
+        let in_either = |key: &KeyEquivalenceClass| {
+            key.current_policy_role_flags.contains(&true) || key.proposed_policy_role_flags.contains(&true)
+        };
+        let (may_sign, required): (&dyn Fn(&KeyEquivalenceClass) -> bool, _) = match pattern.purpose {
+            SigningPurpose::Spend => (
+                &|key| key.current_policy_role_flags[SPEND_ROLE],
+                Some((SPEND_ROLE, "too few spend keys have signed")),
+            ),
             SigningPurpose::SetPolicy | SigningPurpose::Veto => {
                 (&in_either, Some((ADMIN_ROLE, "too few admin keys have signed")))
             }
@@ -58,7 +63,10 @@ impl Encoder<'_> {
         if let Some((role, cause)) = required {
             self.require(
                 Admission,
-                &reaches(count(&|key| key.has_signed && key.current_roles[role]), pattern.current_thresholds[role]),
+                &reaches(
+                    count(&|key| key.has_signed && key.current_policy_role_flags[role]),
+                    pattern.current_thresholds[role],
+                ),
                 cause,
             );
         }
@@ -68,16 +76,18 @@ impl Encoder<'_> {
         for (role, threshold) in
             pattern.proposed_thresholds.into_iter().enumerate().filter(|(_, threshold)| threshold.is_some())
         {
-            let is_reachable =
-                all([bool_literal(threshold != Some(0)), reaches(count(&|key| key.proposed_roles[role]), threshold)]);
+            let is_reachable = all([
+                bool_literal(threshold != Some(0)),
+                reaches(count(&|key| key.proposed_policy_role_flags[role]), threshold),
+            ]);
             self.require(Admission, &is_reachable, "a new threshold is zero or unreachable");
         }
         self.require(
             Admission,
-            &count(&|key| !key.has_signed && !key.current_roles.contains(&true)).le(0),
+            &count(&|key| !key.has_signed && !key.current_policy_role_flags.contains(&true)).le(0),
             "a new key has not signed",
         );
-        let new_admins = count(&|key| key.has_signed && key.proposed_roles[ADMIN_ROLE]);
+        let new_admins = count(&|key| key.has_signed && key.proposed_policy_role_flags[ADMIN_ROLE]);
         self.require(
             Admission,
             &reaches(new_admins, pattern.proposed_thresholds[ADMIN_ROLE]),
@@ -86,32 +96,33 @@ impl Encoder<'_> {
     }
 
     pub(super) fn encode_policy_change(&mut self, pattern: &PolicyChangePattern) {
-        let mut declare = |name: &str| self.next_number(name);
+        let mut declare = |name: &str| self.next_literal_or_variable(name);
         let [revision, revision_after] = ["revision", "revision_after"].map(&mut declare);
         let [attempt, attempts, attempts_after] = ["attempt", "attempts", "attempts_after"].map(&mut declare);
         let times = ["clock", "gap", "delay", "due", "due_after"].map(declare);
         let (is_due, waits_delay) = self.encode_recovery_timing(pattern, times);
         let next = |number: &Int| sum(&[number.clone(), Int::from_i64(1)]);
         let counts_revision = self.assume_relation(revision_after.eq(next(&revision)), pattern.increments_revision);
-        let names_last = self.assume_relation(attempt.eq(&attempts), pattern.refers_to_last_attempt);
-        let names_next = self.assume_relation(attempt.eq(next(&attempts)), pattern.refers_to_next_attempt);
-        let resets_attempts = self.assume_relation(attempts_after.eq(Int::from_i64(0)), pattern.resets_attempts);
-        self.assume_relation(attempts_after.eq(&attempt), pattern.records_attempt);
-        let is_committed = self.assume("committed", pattern.is_committed);
-        let names_pending = all([self.assume("was_pending", pattern.was_recovery_pending), names_last]);
-        let none_pending = self.assume("is_pending", pattern.is_recovery_pending).not();
-        let keeps_policy = self.assume("keeps_policy", pattern.keeps_policy);
+        let names_last = self.assume_relation(attempt.eq(&attempts), pattern.targets_last_recovery_attempt);
+        let names_next = self.assume_relation(attempt.eq(next(&attempts)), pattern.targets_next_recovery_attempt);
+        let resets_attempts =
+            self.assume_relation(attempts_after.eq(Int::from_i64(0)), pattern.resets_recovery_attempt_count);
+        self.assume_relation(attempts_after.eq(&attempt), pattern.records_recovery_attempt);
+        let is_committed = self.assume_bool("committed", pattern.is_committed);
+        let names_pending = all([self.assume_bool("was_pending", pattern.was_recovery_pending), names_last]);
+        let none_pending = self.assume_bool("is_pending", pattern.is_recovery_pending).not();
+        let keeps_policy = self.assume_bool("keeps_policy", pattern.keeps_policy);
         self.require(Outcome, &is_committed, "a change must commit or have no log position");
         let effect = match pattern.purpose {
             SigningPurpose::Spend => bool_literal(false),
             SigningPurpose::SetPolicy => all([
-                self.assume("activates_proposed", pattern.activates_proposed_policy),
+                self.assume_bool("activates_proposed", pattern.activates_proposed_policy),
                 resets_attempts,
                 none_pending,
             ]),
             SigningPurpose::StartRecovery => {
                 self.require(Admission, &names_next, "the recovery does not have the next number");
-                let awaits_proposed = self.assume("awaits_proposed", pattern.is_proposed_policy_pending);
+                let awaits_proposed = self.assume_bool("awaits_proposed", pattern.is_proposed_policy_pending);
                 all([keeps_policy, attempts_after.eq(next(&attempts)), awaits_proposed, waits_delay])
             }
             SigningPurpose::Veto => {
@@ -121,7 +132,11 @@ impl Encoder<'_> {
             SigningPurpose::CompleteRecovery => {
                 self.require(Admission, &names_pending, "the named recovery is not pending");
                 self.require(Admission, &is_due, "the recovery delay has not elapsed");
-                all([self.assume("activates_pending", pattern.activates_pending_policy), resets_attempts, none_pending])
+                all([
+                    self.assume_bool("activates_pending", pattern.activates_pending_policy),
+                    resets_attempts,
+                    none_pending,
+                ])
             }
         };
         self.require(PostState, &all([counts_revision, effect]), "the claimed state does not follow from the change");
@@ -140,13 +155,13 @@ impl Encoder<'_> {
             (now.ge(&due), due_after.eq(sum(&[now, delay.clone()])))
         };
         for (case, (is_due, waits_delay)) in [&gap, &hour].map(after_step).into_iter().enumerate() {
-            self.assume_relation(is_due, pattern.is_recovery_due[case]);
-            self.assume_relation(waits_delay, pattern.due_time_matches_delay[case]);
+            self.assume_relation(is_due, pattern.is_recovery_due_per_clock[case]);
+            self.assume_relation(waits_delay, pattern.is_due_time_correct_per_clock[case]);
         }
-        after_step(&self.assume_relation(gap.gt(&hour), pattern.has_time_leap).ite(&hour, &gap))
+        after_step(&self.assume_relation(gap.gt(&hour), pattern.has_log_time_jump).ite(&hour, &gap))
     }
 
-    fn assume_number(&mut self, name: &str, value: u32) -> Int {
-        self.define(name, &number(value))
+    fn define_int_constant(&mut self, name: &str, value: u32) -> Int {
+        self.define_int(name, &int_literal(value))
     }
 }

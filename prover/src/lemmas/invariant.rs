@@ -5,18 +5,18 @@ use z3::ast::{Bool, Dynamic, Int};
 
 use super::Lemma;
 use super::symbolic::SymbolicTransaction;
-use crate::formula::{all, any, if_then_else, implies, number};
+use crate::formula::{all, any, if_then_else, implies, int_literal};
 use crate::pattern::AccessRole;
 use crate::rules::{self, is_absent, is_spent, is_unspent, unspent_amount};
 
 /// A symbolic model of how an arbitrary transaction changes the state of one object (an output, terms or a note).
 struct ObjectTransition {
     transaction: SymbolicTransaction,
-    state: Box<dyn Fn(&Dynamic) -> Int>,
+    initial_object_states: Box<dyn Fn(&Dynamic) -> Int>,
     object: Dynamic,
-    passes: Bool,
-    spends: Bool,
-    creates: Bool,
+    transaction_succeeds: Bool,
+    spends_object: Bool,
+    creates_object: Bool,
     state_before: Int,
     state_after: Int,
 }
@@ -30,14 +30,14 @@ impl ObjectTransition {
         );
         let result = lemma.execute("result", &transaction, &state, "The result follows the rules.");
         let (before, used) = (state(&object), transaction.object_use(&object));
-        let after = transaction.apply(&result.code, &object, &before);
+        let after = transaction.apply(&result.result_code, &object, &before);
         Self {
             transaction,
-            state,
+            initial_object_states: state,
             object,
-            passes: result.passes(),
-            spends: used.spends,
-            creates: used.creates,
+            transaction_succeeds: result.is_success(),
+            spends_object: used.is_spent,
+            creates_object: used.is_created,
             state_before: before,
             state_after: after,
         }
@@ -51,9 +51,9 @@ impl ObjectTransition {
 
 /// Returns the condition that an output, terms or note has been spent at most once, and only after its creation. `next`
 /// is the next log position.
-fn is_spent_in_order(state: &Int, [spends, created_at, spent_at, next]: [&Int; 4]) -> Bool {
+fn satisfies_single_spend_rule(state: &Int, [spends, created_at, spent_at, next]: [&Int; 4]) -> Bool {
     all([
-        spends.eq(if_then_else(&is_spent(state), &number(1), &number(0))),
+        spends.eq(if_then_else(&is_spent(state), &int_literal(1), &int_literal(0))),
         implies(&is_absent(state).not(), created_at.lt(next)),
         implies(&is_spent(state), created_at.lt(spent_at)),
     ])
@@ -66,20 +66,24 @@ fn satisfies_grant_rule(state: &Int, amount: &Int, had_grant: Bool) -> Bool {
 
 /// Returns the condition that an asset's unspent total changes by `outputs - inputs` if the transaction succeeds, and
 /// is unchanged otherwise.
-fn totals_match(passes: &Bool, [before, after, inputs, outputs]: [&Int; 4]) -> Bool {
+fn is_unspent_total_consistent(passes: &Bool, [before, after, inputs, outputs]: [&Int; 4]) -> Bool {
     after.eq(if_then_else(passes, &(before - inputs + outputs), before))
 }
 
 pub(super) fn genesis_lemma() -> Lemma {
     let mut lemma = Lemma::new("genesis", "The empty ledger satisfies the invariant.");
     let [state, amount, created_at, spent_at] = lemma.declare_ints(["state", "amount", "created_at", "spent_at"]);
-    let ([had_grant], zero) = (lemma.declare_bools(["had_grant"]), number(0));
+    let ([had_grant], zero) = (lemma.declare_bools(["had_grant"]), int_literal(0));
     let is_open = all([is_unspent(&state), amount.eq(&zero), created_at.lt(0)]);
     lemma.assume(
         "An output is absent. Terms and notes are unspent, predate the log and have no amount.",
         any([is_absent(&state), is_open]),
     );
-    lemma.conclude(Outcome, &is_spent_in_order(&state, [&zero, &created_at, &spent_at, &zero]), "an object is spent");
+    lemma.conclude(
+        Outcome,
+        &satisfies_single_spend_rule(&state, [&zero, &created_at, &spent_at, &zero]),
+        "an object is spent",
+    );
     lemma.conclude(Constraint, &satisfies_grant_rule(&state, &amount, had_grant), "a position is negative");
     lemma.conclude(Conservation, &unspent_amount(&state, &amount).eq(&zero), "an asset has a supply");
     lemma
@@ -94,16 +98,21 @@ pub(super) fn single_spend_lemma() -> Lemma {
     lemma.assume("Order obligation: positions increase.", position.ge(&next));
     lemma.assume(
         "The invariant holds.",
-        is_spent_in_order(&step.state_before, [&spends, &created_at, &spent_at, &next]),
+        satisfies_single_spend_rule(&step.state_before, [&spends, &created_at, &spent_at, &next]),
     );
-    let [is_spending, is_creating] = [step.spends, step.creates].map(|does| all([step.passes.clone(), does]));
+    let [is_spending, is_creating] =
+        [step.spends_object, step.creates_object].map(|does| all([step.transaction_succeeds.clone(), does]));
     let record = [
-        &if_then_else(&is_spending, &(&spends + number(1)), &spends),
+        &if_then_else(&is_spending, &(&spends + int_literal(1)), &spends),
         &if_then_else(&is_creating, &position, &created_at),
         &if_then_else(&is_spending, &position, &spent_at),
-        &(&position + number(1)),
+        &(&position + int_literal(1)),
     ];
-    lemma.conclude(Outcome, &is_spent_in_order(&step.state_after, record), "the object is spent twice or too early");
+    lemma.conclude(
+        Outcome,
+        &satisfies_single_spend_rule(&step.state_after, record),
+        "the object is spent twice or too early",
+    );
     lemma
 }
 
@@ -115,9 +124,13 @@ pub(super) fn grants_lemma() -> Lemma {
     lemma.assume("The invariant holds.", satisfies_grant_rule(&step.state_before, &amount, had_grant.clone()));
     lemma.assume(
         "Balance obligation: the transaction references the grant of each negative output.",
-        implies(&step.creates, rules::may_create(&amount, step.transaction.has_role(&grant, AccessRole::Reference))),
+        implies(
+            &step.creates_object,
+            rules::may_create_output(&amount, step.transaction.has_role(&grant, AccessRole::ReferenceInput)),
+        ),
     );
-    let had_grant = all([step.passes, step.creates]).ite(&is_unspent(&(step.state)(&grant)), &had_grant);
+    let had_grant = all([step.transaction_succeeds, step.creates_object])
+        .ite(&is_unspent(&(step.initial_object_states)(&grant)), &had_grant);
     lemma.conclude(
         Constraint,
         &satisfies_grant_rule(&step.state_after, &amount, had_grant),
@@ -126,7 +139,7 @@ pub(super) fn grants_lemma() -> Lemma {
     lemma
 }
 
-pub(super) fn totals_lemma() -> Lemma {
+pub(super) fn unspent_total_lemma() -> Lemma {
     let mut lemma = Lemma::new(
         "totals",
         "Over any set of outputs, the unspent total changes by what a transaction creates less what it spends.",
@@ -137,19 +150,23 @@ pub(super) fn totals_lemma() -> Lemma {
     step.assume_created_output_is_new(&mut lemma);
     lemma.assume(
         "It holds for a set without the object.",
-        totals_match(&step.passes, [&before, &after, &inputs, &outputs]),
+        is_unspent_total_consistent(&step.transaction_succeeds, [&before, &after, &inputs, &outputs]),
     );
-    let zero = number(0);
+    let zero = int_literal(0);
     let totals_with_object = [
         &(before + unspent_amount(&step.state_before, &amount)),
         &(after + unspent_amount(&step.state_after, &amount)),
-        &(inputs + if_then_else(&step.spends, &amount, &zero)),
-        &(outputs + if_then_else(&step.creates, &amount, &zero)),
+        &(inputs + if_then_else(&step.spends_object, &amount, &zero)),
+        &(outputs + if_then_else(&step.creates_object, &amount, &zero)),
     ];
-    lemma.conclude(Conservation, &totals_match(&step.passes, [&zero; 4]), "it fails for the empty set");
     lemma.conclude(
         Conservation,
-        &totals_match(&step.passes, totals_with_object),
+        &is_unspent_total_consistent(&step.transaction_succeeds, [&zero; 4]),
+        "it fails for the empty set",
+    );
+    lemma.conclude(
+        Conservation,
+        &is_unspent_total_consistent(&step.transaction_succeeds, totals_with_object),
         "it fails for the set with the object",
     );
     lemma
@@ -163,7 +180,7 @@ pub(super) fn supply_lemma() -> Lemma {
     lemma.assume("The invariant holds.", before.eq(&supply));
     lemma.assume(
         "Lemma totals, for all outputs of the asset.",
-        totals_match(&passes, [&before, &after, &inputs, &outputs]),
+        is_unspent_total_consistent(&passes, [&before, &after, &inputs, &outputs]),
     );
     lemma.assume("Balance obligation: the amounts add up.", rules::is_conserved(&inputs, &change, &outputs));
     lemma.assume(

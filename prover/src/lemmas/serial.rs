@@ -6,7 +6,9 @@ use z3::ast::{Bool, Dynamic, Int};
 use super::Lemma;
 use super::symbolic::{for_all_objects, same_result};
 use crate::formula::{all, any, bool_literal, if_then_else, implies};
-use crate::rules::{DerivedState, GroupExecution, follows_completed_transactions, responds_after_applying};
+use crate::rules::{
+    DerivedObjectState, GroupExecution, is_transaction_applied_before_response, respects_real_time_order,
+};
 
 pub(super) fn commutation_lemma() -> Lemma {
     let mut lemma = Lemma::new(
@@ -18,17 +20,26 @@ pub(super) fn commutation_lemma() -> Lemma {
         lemma.declare_transaction("b"),
         lemma.declare_object_function("state"),
     );
-    lemma.assume("B names nothing that A writes.", for_all_objects(|it| all([a.writes(it), b.accesses(it)]).not()));
-    lemma.assume("A names nothing that B writes.", for_all_objects(|it| all([b.writes(it), a.accesses(it)]).not()));
+    lemma.assume(
+        "B names nothing that A writes.",
+        for_all_objects(|it| all([a.writes_object(it), b.accesses_object(it)]).not()),
+    );
+    lemma.assume(
+        "A names nothing that B writes.",
+        for_all_objects(|it| all([b.writes_object(it), a.accesses_object(it)]).not()),
+    );
     let a_first = lemma.execute("a_first", &a, &state, "The result of A, if it runs first.");
     let b_first = lemma.execute("b_first", &b, &state, "The result of B, if it runs first.");
-    let after_a = |object: &Dynamic| a.apply(&a_first.code, object, &state(object));
-    let after_b = |object: &Dynamic| b.apply(&b_first.code, object, &state(object));
+    let after_a = |object: &Dynamic| a.apply(&a_first.result_code, object, &state(object));
+    let after_b = |object: &Dynamic| b.apply(&b_first.result_code, object, &state(object));
     let a_second = lemma.execute("a_second", &a, &after_b, "The result of A after B.");
     let b_second = lemma.execute("b_second", &b, &after_a, "The result of B after A.");
     let object = lemma.declare_object("object");
-    let same_state =
-        b.apply(&b_second.code, &object, &after_a(&object)).eq(a.apply(&a_second.code, &object, &after_b(&object)));
+    let same_state = b.apply(&b_second.result_code, &object, &after_a(&object)).eq(a.apply(
+        &a_second.result_code,
+        &object,
+        &after_b(&object),
+    ));
     lemma.conclude(Outcome, &same_result(&a_first, &a_second), "the result of A depends on the order");
     lemma.conclude(Outcome, &same_result(&b_first, &b_second), "the result of B depends on the order");
     lemma.conclude(PostState, &same_state, "the final state depends on the order");
@@ -63,9 +74,9 @@ pub(super) fn rollback_lemma() -> Lemma {
 struct TrackedObject {
     state: Int,
     state_before_group: Int,
-    derived_state: DerivedState,
+    derived_state: DerivedObjectState,
     /// Whether an earlier transaction in the same atomic group accessed this output, terms or note.
-    was_accessed: Bool,
+    was_accessed_in_group: Bool,
 }
 
 impl TrackedObject {
@@ -77,14 +88,14 @@ impl TrackedObject {
             Self {
                 state,
                 state_before_group: before_group,
-                derived_state: DerivedState { committed, tentative },
-                was_accessed: accesses.gt(0),
+                derived_state: DerivedObjectState { committed_state: committed, tentative_state: tentative },
+                was_accessed_in_group: accesses.gt(0),
             }
         }
     }
 
     fn visible_state(&self, is_executed: Bool) -> Int {
-        self.derived_state.visible_state(&all([self.was_accessed.clone(), is_executed]))
+        self.derived_state.visible_state(&all([self.was_accessed_in_group.clone(), is_executed]))
     }
 
     /// Returns the induction hypothesis: the state derived from the access history equals the state in serial
@@ -92,13 +103,13 @@ impl TrackedObject {
     fn matches_serial_state(&self, run: &GroupExecution, commits: &Bool) -> Bool {
         all([
             self.visible_state(run.is_running.clone()).eq(&self.state),
-            self.derived_state.committed.eq(if_then_else(commits, &self.state, &self.state_before_group)),
+            self.derived_state.committed_state.eq(if_then_else(commits, &self.state, &self.state_before_group)),
             is_rolled_back_if_failed(run, &self.state, &self.state_before_group),
         ])
     }
 }
 
-pub(super) fn serial_start_lemma() -> Lemma {
+pub(super) fn serial_execution_start_lemma() -> Lemma {
     let mut lemma =
         Lemma::new("serial-start", "At the start of a group, each history is in step with serial execution.");
     let [state, committed, tentative] = lemma.declare_ints(["state", "committed", "tentative"]);
@@ -107,12 +118,12 @@ pub(super) fn serial_start_lemma() -> Lemma {
         "The state before the batch is right, or lemma serial-end for the previous group.",
         committed.eq(&state),
     );
-    let derived = DerivedState { committed, tentative };
+    let derived = DerivedObjectState { committed_state: committed, tentative_state: tentative };
     let object = TrackedObject {
         state_before_group: state.clone(),
         state,
         derived_state: derived,
-        was_accessed: bool_literal(false),
+        was_accessed_in_group: bool_literal(false),
     };
     lemma.conclude(
         PostState,
@@ -122,7 +133,7 @@ pub(super) fn serial_start_lemma() -> Lemma {
     lemma
 }
 
-pub(super) fn serial_step_lemma() -> Lemma {
+pub(super) fn serial_execution_step_lemma() -> Lemma {
     let mut lemma = Lemma::new(
         "serial-step",
         "If its obligations hold, a transaction has its claimed result in serial execution, and the histories stay in step.",
@@ -138,39 +149,48 @@ pub(super) fn serial_step_lemma() -> Lemma {
         for_all_objects(|object| tracked(object).matches_serial_state(&run, &commits)),
     );
     let is_actual = lemma.is_valid_result(&actual, &transaction, &|object| tracked(object).state);
-    lemma.assume("The result of serial execution.", all([run.permits_result(&actual.code), is_actual]));
+    lemma.assume("The result of serial execution.", all([run.permits_result(&actual.result_code), is_actual]));
     let fits_transaction = lemma.result_fits_transaction(&claimed, &transaction);
     lemma.assume("Transaction obligation: the claim agrees with the stateless checks.", fits_transaction);
     lemma.assume(
         "History obligations: the claim agrees with each derived state.",
-        transaction.agrees_with_objects(&claimed, &visible_state),
+        transaction.result_matches_object_checks(&claimed, &visible_state),
     );
     lemma.assume(
         "Group obligation: exactly the members after a failure are skipped.",
-        run.permits_result(&claimed.code),
+        run.permits_result(&claimed.result_code),
     );
     lemma.assume(
         "Group obligation: a group commits only if its members pass.",
-        implies(&commits, run.after_member(&claimed.code).is_running),
+        implies(&commits, run.after_member(&claimed.result_code).is_running),
     );
 
     let object = lemma.declare_object("object");
-    let (before, is_named) = (tracked(&object), transaction.accesses(&object));
-    let state_after_access =
-        before.derived_state.after_access(transaction.apply(&claimed.code, &object, &visible_state(&object)), &commits);
+    let (before, is_named) = (tracked(&object), transaction.accesses_object(&object));
+    let state_after_access = before
+        .derived_state
+        .after_access(transaction.apply(&claimed.result_code, &object, &visible_state(&object)), &commits);
     let after = TrackedObject {
         state: run.state_after(
-            &actual.code,
-            &transaction.apply(&actual.code, &object, &before.state),
+            &actual.result_code,
+            &transaction.apply(&actual.result_code, &object, &before.state),
             &before.state_before_group,
         ),
         // Leave the derived state unchanged if the transaction does not access the object, because the object's history
         // then omits the transaction.
-        derived_state: DerivedState {
-            committed: if_then_else(&is_named, &state_after_access.committed, &before.derived_state.committed),
-            tentative: if_then_else(&is_named, &state_after_access.tentative, &before.derived_state.tentative),
+        derived_state: DerivedObjectState {
+            committed_state: if_then_else(
+                &is_named,
+                &state_after_access.committed_state,
+                &before.derived_state.committed_state,
+            ),
+            tentative_state: if_then_else(
+                &is_named,
+                &state_after_access.tentative_state,
+                &before.derived_state.tentative_state,
+            ),
         },
-        was_accessed: any([before.was_accessed, is_named]),
+        was_accessed_in_group: any([before.was_accessed_in_group, is_named]),
         state_before_group: before.state_before_group,
     };
     lemma.conclude(Outcome, &same_result(&actual, &claimed), "the claimed result is wrong");
@@ -181,13 +201,13 @@ pub(super) fn serial_step_lemma() -> Lemma {
     );
     lemma.conclude(
         PostState,
-        &after.matches_serial_state(&run.after_member(&actual.code), &commits),
+        &after.matches_serial_state(&run.after_member(&actual.result_code), &commits),
         "a history is out of step",
     );
     lemma
 }
 
-pub(super) fn serial_end_lemma() -> Lemma {
+pub(super) fn serial_execution_end_lemma() -> Lemma {
     let mut lemma = Lemma::new(
         "serial-end",
         "After a group, and so after the batch, each derived state is that of serial execution.",
@@ -196,23 +216,26 @@ pub(super) fn serial_end_lemma() -> Lemma {
     let [is_running, commits] = lemma.declare_bools(["is_running", "commits"]);
     lemma.assume("Group obligation: a group commits exactly if it ran to its end.", commits.eq(&is_running));
     lemma.assume("The history is in step.", object.matches_serial_state(&GroupExecution { is_running }, &commits));
-    lemma.conclude(PostState, &object.derived_state.committed.eq(&object.state), "the derived state is wrong");
+    lemma.conclude(PostState, &object.derived_state.committed_state.eq(&object.state), "the derived state is wrong");
     lemma
 }
 
-pub(super) fn windows_lemma() -> Lemma {
+pub(super) fn history_splitting_lemma() -> Lemma {
     let mut lemma =
         Lemma::new("windows", "Later groups see only committed writes, so their windows can omit every other access.");
     let (transaction, [code], object) =
         (lemma.declare_transaction("tx"), lemma.declare_ints(["code"]), lemma.declare_object("object"));
     let ([committed, tentative], [continues, commits]) =
         (lemma.declare_ints(["committed", "tentative"]), lemma.declare_bools(["continues", "commits"]));
-    lemma.assume("The access is not a committed write.", all([commits.clone(), transaction.writes(&object)]).not());
+    lemma.assume(
+        "The access is not a committed write.",
+        all([commits.clone(), transaction.writes_object(&object)]).not(),
+    );
     lemma.assume(
         "A group commits as a whole, so its previous access left equal tentative and committed states.",
         implies(&all([commits.clone(), continues.clone()]), tentative.eq(&committed)),
     );
-    let before = DerivedState { committed, tentative };
+    let before = DerivedObjectState { committed_state: committed, tentative_state: tentative };
     let after = before.after_access(transaction.apply(&code, &object, &before.visible_state(&continues)), &commits);
     let [with, without] = [after, before].map(|derived| derived.visible_state(&bool_literal(false)));
     lemma.conclude(Observation, &with.eq(without), "omitting the access changes what a later group sees");
@@ -228,10 +251,10 @@ pub(super) fn real_time_lemma() -> Lemma {
         lemma.declare_ints(["a_position", "a_responded", "b_position", "b_stamp", "b_head_size"]);
     lemma.assume(
         "A node responds only after applying A. This is assumed if the evidence has no response.",
-        responds_after_applying(&a, &a_responded),
+        is_transaction_applied_before_response(&a, &a_responded),
     );
-    lemma.assume("Order obligation: B follows its stamp.", follows_completed_transactions(&b, &b_stamp, &a));
-    lemma.assume("Order obligation: B follows its signed head.", follows_completed_transactions(&b, &b_head_size, &a));
+    lemma.assume("Order obligation: B follows its stamp.", respects_real_time_order(&b, &b_stamp, &a));
+    lemma.assume("Order obligation: B follows its signed head.", respects_real_time_order(&b, &b_head_size, &a));
     let precedes = any([a_responded.le(b_stamp), a.lt(b_head_size)]);
     lemma.conclude(RealTime, &implies(&precedes, a.lt(b)), "the log order contradicts real time");
     lemma

@@ -5,9 +5,9 @@ use z3::ast::{Bool, Dynamic, Int, forall_const};
 use z3::{FuncDecl, Sort};
 
 use super::Lemma;
-use crate::formula::{Formula, ViolationLabel, all, any, implies, number};
+use crate::formula::{Formula, ViolationLabel, all, any, implies, int_literal};
 use crate::pattern::AccessRole;
-use crate::rules::{ExecutionResult, ObjectUse, RuleCheck, passes, stage_of};
+use crate::rules::{ExecutionResult, ObjectUse, RuleCheck, is_success_code, validation_stage_of};
 
 const OBJECT_SORT: &str = "Object";
 /// The name of the SMT sort for checks that read no output, terms or note, such as a deadline check.
@@ -79,7 +79,7 @@ impl Lemma {
     pub(super) fn declare_transaction(&mut self, name: &str) -> SymbolicTransaction {
         SymbolicTransaction {
             id: self.formula.declare_int(&format!("{name}_id")),
-            role: self.declare_object_function(&format!("{name}_role")),
+            access_role_by_object: self.declare_object_function(&format!("{name}_role")),
             access_index: self.declare_object_function(&format!("{name}_index")),
             stateless_checks: ["stage", "index", "code"]
                 .map(|part| self.declare_function(&format!("{name}_check_{part}"), CHECK_SORT)),
@@ -89,8 +89,13 @@ impl Lemma {
     pub(super) fn declare_result(&mut self, name: &str) -> ExecutionResult {
         let [code, stage, index, state] =
             ["code", "stage", "index", "state"].map(|part| self.formula.declare_int(&format!("{name}_{part}")));
-        self.assume("The precedence of checks gives the stage of a result.", stage.eq(stage_of(&code)));
-        ExecutionResult { code, stage, index_in_stage: index, state }
+        self.assume("The precedence of checks gives the stage of a result.", stage.eq(validation_stage_of(&code)));
+        ExecutionResult {
+            result_code: code,
+            validation_stage: stage,
+            index_in_stage: index,
+            object_state_at_failure: state,
+        }
     }
 
     /// Returns the condition that `result` is consistent with the transaction's stateless checks. A rejection must also
@@ -100,11 +105,11 @@ impl Lemma {
         result: &ExecutionResult,
         transaction: &SymbolicTransaction,
     ) -> Bool {
-        let [object, check] =
-            [OBJECT_SORT, CHECK_SORT].map(|sort| self.declare_constant(&format!("{}_cites_{sort}", result.code), sort));
-        let cited_checks = [transaction.object_check(&object, &number(0)), transaction.stateless_check(&check)];
+        let [object, check] = [OBJECT_SORT, CHECK_SORT]
+            .map(|sort| self.declare_constant(&format!("{}_cites_{sort}", result.result_code), sort));
+        let cited_checks = [transaction.object_check(&object, &int_literal(0)), transaction.stateless_check(&check)];
         all([
-            result.is_justified(any(cited_checks.map(|check| result.fails_at_check(&check)))),
+            result.has_valid_cause(any(cited_checks.map(|check| result.fails_at_check(&check)))),
             for_all(CHECK_SORT, &|check| result.agrees_with(&transaction.stateless_check(check))),
         ])
     }
@@ -116,7 +121,10 @@ impl Lemma {
         transaction: &SymbolicTransaction,
         state: ObjectStates<'_>,
     ) -> Bool {
-        all([self.result_fits_transaction(result, transaction), transaction.agrees_with_objects(result, state)])
+        all([
+            self.result_fits_transaction(result, transaction),
+            transaction.result_matches_object_checks(result, state),
+        ])
     }
 
     /// Declares a symbolic result, and assumes that it is the result of executing `transaction` in `state`.
@@ -138,7 +146,7 @@ impl Lemma {
 /// have any stateless checks.
 pub(super) struct SymbolicTransaction {
     id: Int,
-    role: UninterpretedFunction,
+    access_role_by_object: UninterpretedFunction,
     access_index: UninterpretedFunction,
     stateless_checks: [UninterpretedFunction; 3],
 }
@@ -146,52 +154,64 @@ pub(super) struct SymbolicTransaction {
 impl SymbolicTransaction {
     /// Returns the positive number that identifies this transaction as the creator or spender of an object.
     fn writer_id(&self) -> Int {
-        self.id.gt(0).ite(&self.id, &number(1))
+        self.id.gt(0).ite(&self.id, &int_literal(1))
     }
 
     pub(super) fn has_role(&self, object: &Dynamic, role: AccessRole) -> Bool {
         let role_codes = (1_u8..).zip(AccessRole::ALL).filter(|(_, other)| *other == role);
-        any(role_codes.map(|(code, _)| (self.role)(object).eq(number(code))))
+        any(role_codes.map(|(code, _)| (self.access_role_by_object)(object).eq(int_literal(code))))
     }
 
     pub(super) fn object_use(&self, object: &Dynamic) -> ObjectUse {
         ObjectUse::from_roles(&|role| self.has_role(object, role))
     }
 
-    pub(super) fn accesses(&self, object: &Dynamic) -> Bool {
+    pub(super) fn accesses_object(&self, object: &Dynamic) -> Bool {
         any(AccessRole::ALL.map(|role| self.has_role(object, role)))
     }
 
     /// Returns the condition that the transaction writes the object. The prover splits long histories with the same
     /// [`AccessRole::writes`] function, so the lemmas also justify that splitting.
-    pub(super) fn writes(&self, object: &Dynamic) -> Bool {
+    pub(super) fn writes_object(&self, object: &Dynamic) -> Bool {
         any(AccessRole::ALL.into_iter().filter(|role| role.writes()).map(|role| self.has_role(object, role)))
     }
 
     pub(super) fn apply(&self, code: &Int, object: &Dynamic, state: &Int) -> Int {
-        self.object_use(object).apply(state, &passes(code), &self.writer_id())
+        self.object_use(object).apply(state, &is_success_code(code), &self.writer_id())
     }
 
-    pub(super) fn agrees_with_objects(&self, result: &ExecutionResult, state: ObjectStates<'_>) -> Bool {
+    pub(super) fn result_matches_object_checks(&self, result: &ExecutionResult, state: ObjectStates<'_>) -> Bool {
         for_all_objects(|object| result.agrees_with(&self.object_check(object, &state(object))))
     }
 
     fn object_check(&self, object: &Dynamic, state: &Int) -> RuleCheck {
-        self.object_use(object).check((self.access_index)(object), state)
+        self.object_use(object).build_unspent_check((self.access_index)(object), state)
     }
 
     fn stateless_check(&self, check: &Dynamic) -> RuleCheck {
         let [stage, index, code] = self.stateless_checks.each_ref().map(|part| part(check));
-        RuleCheck { is_applicable: stage.gt(0), stage, index_in_stage: index, code, state: number(0) }
+        RuleCheck {
+            is_applicable: stage.gt(0),
+            validation_stage: stage,
+            index_in_stage: index,
+            result_code: code,
+            object_state: int_literal(0),
+        }
     }
 }
 
 /// Returns the condition that two results have the same code and, for a rejection, cite the same check and conflicting
 /// transaction.
 pub(super) fn same_result(one: &ExecutionResult, other: &ExecutionResult) -> Bool {
-    let is_rejection = all([one.is_executed(), one.passes().not()]);
+    let is_rejection = all([one.is_executed(), one.is_success().not()]);
     all([
-        one.code.eq(&other.code),
-        implies(&is_rejection, all([one.index_in_stage.eq(&other.index_in_stage), one.state.eq(&other.state)])),
+        one.result_code.eq(&other.result_code),
+        implies(
+            &is_rejection,
+            all([
+                one.index_in_stage.eq(&other.index_in_stage),
+                one.object_state_at_failure.eq(&other.object_state_at_failure),
+            ]),
+        ),
     ])
 }

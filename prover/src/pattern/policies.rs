@@ -11,7 +11,7 @@ pub const WINDOW_ACCESSES_MAX: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct PolicyOrderPattern {
     /// The number of the signing policy that was in force before the first of `accesses`.
-    pub initial_policy: u8,
+    pub initial_policy_number: u8,
     /// The accesses in log order. Equal consecutive reads appear once.
     pub accesses: Vec<PolicyAccess<u8>>,
 }
@@ -37,8 +37,8 @@ pub struct QuorumPattern {
     pub current_thresholds: [Option<u8>; 3],
     /// The spend, admin and recovery thresholds of the policy that a change proposes.
     pub proposed_thresholds: [Option<u8>; 3],
-    /// The number of keys in each [`KeyClass`]. Covers every key that signed or is in the proposed policy.
-    pub key_counts: Vec<(KeyClass, u32)>,
+    /// The number of keys in each [`KeyEquivalenceClass`]. Covers every key that signed or is in the proposed policy.
+    pub key_count_per_class: Vec<(KeyEquivalenceClass, u32)>,
 }
 
 /// The action that a set of signatures authorises.
@@ -58,13 +58,13 @@ pub enum SigningPurpose {
 
 /// The properties of a key that matter to the quorum rules: whether it signed, and its roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
-pub struct KeyClass {
+pub struct KeyEquivalenceClass {
     /// Whether the key has signed.
     pub has_signed: bool,
     /// Whether the key has the spend, admin, recovery and read-only role, respectively, in the policy in force.
-    pub current_roles: [bool; 4],
+    pub current_policy_role_flags: [bool; 4],
     /// Whether the key has the spend, admin, recovery and read-only role, respectively, in the proposed policy.
-    pub proposed_roles: [bool; 4],
+    pub proposed_policy_role_flags: [bool; 4],
 }
 
 /// The pattern of a signing policy change. It records how the party's claimed new state relates to its previous state.
@@ -89,20 +89,20 @@ pub struct PolicyChangePattern {
     /// Whether the change increments the revision number of the party's policy state.
     pub increments_revision: bool,
     /// Whether the policy change refers to the most recently started key recovery attempt.
-    pub refers_to_last_attempt: bool,
+    pub targets_last_recovery_attempt: bool,
     /// Whether the policy change refers to the next key recovery attempt, which has not started yet.
-    pub refers_to_next_attempt: bool,
+    pub targets_next_recovery_attempt: bool,
     /// Whether the party's new count of recovery attempts equals the attempt number in the policy change.
-    pub records_attempt: bool,
+    pub records_recovery_attempt: bool,
     /// Whether the party's count of recovery attempts is zero after the policy change.
-    pub resets_attempts: bool,
+    pub resets_recovery_attempt_count: bool,
     /// Whether more than an hour of log time has passed since the previous batch. At most one hour per batch counts
     /// towards a key recovery delay.
-    pub has_time_leap: bool,
+    pub has_log_time_jump: bool,
     /// Whether the pending key recovery's delay has elapsed. The first element counts all log time since the previous
     /// batch, and the second counts only the one-hour maximum.
-    pub is_recovery_due: [bool; 2],
+    pub is_recovery_due_per_clock: [bool; 2],
     /// Whether a new key recovery's claimed due time is exactly one recovery delay from now. The first element counts
     /// all log time since the previous batch, and the second counts only the one-hour maximum.
-    pub due_time_matches_delay: [bool; 2],
+    pub is_due_time_correct_per_clock: [bool; 2],
 }

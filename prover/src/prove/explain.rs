@@ -18,12 +18,12 @@ pub(super) fn build_counterexample(
     label: ViolationLabel,
 ) -> Counterexample {
     let ViolationLabel { invariant, element_index: part, cause } = label;
-    let object = if let ObligationSubject::Object(object) = instance.subject { Some(object) } else { None };
+    let object = if let ObligationSubject::ObjectHistory(object) = instance.subject { Some(object) } else { None };
     let output = object.and_then(|object| index.output(object));
     let mut counterexample = Counterexample { output: output.map(|it| it.id), ..Counterexample::new(invariant, cause) };
     // Find the offending transaction. A wrong state at a chunk boundary is attributed to the last transaction before
     // it.
-    let parts = instance.element_transactions(index);
+    let parts = instance.transaction_index_per_element(index);
     let Some(&offender) = parts[..=part.unwrap_or(0)].iter().flatten().next_back() else { return counterexample };
     let entry = index.transactions[offender].entry;
     let (sequence, outcome) = (entry.sequence, outcome_name(entry));
@@ -31,7 +31,7 @@ pub(super) fn build_counterexample(
         ObligationSubject::Policy { party, .. } => {
             format!("transaction {sequence} does not satisfy the signing policy of {party}: {cause}")
         }
-        ObligationSubject::Transaction | ObligationSubject::Group | ObligationSubject::Object(_) => {
+        ObligationSubject::Transaction | ObligationSubject::AtomicGroup | ObligationSubject::ObjectHistory(_) => {
             format!("no serial execution matches the claims about transaction {sequence} ({outcome}): {cause}")
         }
     };
@@ -62,7 +62,7 @@ fn conflicting_transactions(
     let (entry, unit) = (|it: &usize| index.transactions[*it].entry, index.transactions[offender].submission_index);
     let offending_entry = entry(&offender);
     match &instance.subject {
-        ObligationSubject::Object(object) => {
+        ObligationSubject::ObjectHistory(object) => {
             let is_visible =
                 |it: &usize| entry(it).outcome.is_committed() || index.transactions[*it].submission_index == unit;
             index
@@ -72,8 +72,8 @@ fn conflicting_transactions(
                 .filter(is_visible)
                 .collect()
         }
-        ObligationSubject::Group => {
-            let mut members: Vec<usize> = index.submissions[unit].clone().collect();
+        ObligationSubject::AtomicGroup => {
+            let mut members: Vec<usize> = index.submission_ranges[unit].clone().collect();
             // Keep only the first of any consecutive group members that have the same outcome.
             members.dedup_by_key(|it| &entry(it).outcome);
             members

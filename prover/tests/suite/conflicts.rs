@@ -212,7 +212,7 @@ fn assert_conflict_found(
     invariant: Invariant,
     Conflict { conflicting_ids: pair, valid_chunks: valid, falsified_chunks: falsified }: &Conflict,
 ) {
-    let settings = ProverSettings { audit_every: 0, ..ProverSettings::default() };
+    let settings = ProverSettings { transactions_per_cache_audit: 0, ..ProverSettings::default() };
     let (cold, mut warm) = (Prover::new(settings), Prover::new(settings));
     assert_eq!(warm.solve_batch(&chunk_refs(valid), false).verdict, Verdict::Proved, "{name}");
     assert_eq!(
@@ -254,7 +254,7 @@ fn a_double_spend_is_found_in_a_full_bundle_without_extra_patterns() {
         [&short, &longest].map(|it| Decomposition::from_chunks(&chunk_refs(&it.valid_chunks), true, 0).patterns.len());
     assert_eq!(few, many);
     // Enable audits, so that the solver also proves the output's whole history in one query instead of in windows.
-    let audited = Prover::new(ProverSettings { audit_every: 2, ..ProverSettings::default() })
+    let audited = Prover::new(ProverSettings { transactions_per_cache_audit: 2, ..ProverSettings::default() })
         .solve_batch(&chunk_refs(&longest.valid_chunks), true);
     assert_eq!((audited.verdict, audited.statistics.solver_unknown), (Verdict::Proved, 0));
 }

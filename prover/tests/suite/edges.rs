@@ -23,7 +23,8 @@ fn assert_proved(history: &[Batch], audit_every: u64) -> (Vec<Chunk>, ProofStati
         support::stateless_verdicts(&batch.submissions).into_iter().flatten().for_each(|verdict| verdict.unwrap());
     }
     let (chunks, _) = fixture::build_and_replay_chunks(&fixture::claims_of_history(history), CHUNK_TRANSACTIONS_MAX);
-    let mut prover = Prover::new(ProverSettings { audit_every, ..ProverSettings::default() });
+    let mut prover =
+        Prover::new(ProverSettings { transactions_per_cache_audit: audit_every, ..ProverSettings::default() });
     let mut statistics = ProofStatistics::default();
     for batch in prover::group_by_batch(&chunks) {
         let report = prover.solve_batch(&batch, false);

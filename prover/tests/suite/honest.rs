@@ -22,7 +22,7 @@ pub(crate) fn with_prover<R>(use_prover: impl FnOnce(&mut Prover) -> R) -> R {
     thread_local! {
         static PROVER: std::cell::RefCell<Option<Prover>> = const { std::cell::RefCell::new(None) };
     }
-    let create = || Prover::new(ProverSettings { audit_every: 23, ..ProverSettings::default() });
+    let create = || Prover::new(ProverSettings { transactions_per_cache_audit: 23, ..ProverSettings::default() });
     PROVER.with_borrow_mut(|prover| use_prover(prover.get_or_insert_with(create)))
 }
 

@@ -10,7 +10,7 @@ use crate::sample_history::{Forgery, SampleHistory, forgeries};
 /// Returns a prover that has cached every pattern of the genuine `history`. Audits, which would bypass the cache, are
 /// disabled.
 fn warm_prover(history: &SampleHistory) -> Prover {
-    let mut prover = Prover::new(ProverSettings { audit_every: 0, ..ProverSettings::default() });
+    let mut prover = Prover::new(ProverSettings { transactions_per_cache_audit: 0, ..ProverSettings::default() });
     assert_eq!(solver_verdict(&mut prover, &history.honest_chunks()), Verdict::Proved);
     prover
 }

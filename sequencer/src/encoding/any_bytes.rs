@@ -3,8 +3,8 @@
 
 use super::*;
 
-/// The location of the `written_bytes` counter within an encoded log record.
-const WRITTEN_BYTES_RANGE: std::ops::Range<usize> = 1..9;
+/// The location of the `cumulative_log_bytes` counter within an encoded log record.
+const CUMULATIVE_BYTES_FIELD_RANGE: std::ops::Range<usize> = 1..9;
 
 /// Runs every Raft message decoder and the log record decoder on `bytes`, and checks that accepted input round-trips.
 ///
@@ -29,8 +29,11 @@ pub fn fuzz_decoders(bytes: &[u8]) {
     }
     if let Ok(record) = decode_record(bytes.clone()) {
         let (again, _) = encode_record(&record.entry, 0);
-        assert_eq!(again.get(WRITTEN_BYTES_RANGE.end..), bytes.get(WRITTEN_BYTES_RANGE.end..));
-        assert_eq!(record.written_bytes.to_le_bytes().as_slice(), bytes.get(WRITTEN_BYTES_RANGE).unwrap_or_default());
+        assert_eq!(again.get(CUMULATIVE_BYTES_FIELD_RANGE.end..), bytes.get(CUMULATIVE_BYTES_FIELD_RANGE.end..));
+        assert_eq!(
+            record.cumulative_log_bytes.to_le_bytes().as_slice(),
+            bytes.get(CUMULATIVE_BYTES_FIELD_RANGE).unwrap_or_default()
+        );
     }
     if let Ok(request) = decode_transfer(bytes.clone()) {
         assert_eq!(encode_transfer(&request), bytes);

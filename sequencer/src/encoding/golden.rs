@@ -21,10 +21,10 @@ fn sample_entries() -> Vec<RaftEntry> {
         RaftEntry { log_id: make_log_id(2, 1, 8), payload: EntryPayload::Blank },
         RaftEntry {
             log_id: make_log_id(2, 1, 9),
-            payload: EntryPayload::Normal(Payload(Bytes::from_static(b"bundle"))),
+            payload: EntryPayload::Normal(ProposalPayload(Bytes::from_static(b"bundle"))),
         },
         RaftEntry { log_id: make_log_id(2, 1, 10), payload: EntryPayload::Membership(sample_membership()) },
-        RaftEntry { log_id: make_log_id(2, 1, 11), payload: EntryPayload::Normal(Payload(Bytes::new())) },
+        RaftEntry { log_id: make_log_id(2, 1, 11), payload: EntryPayload::Normal(ProposalPayload(Bytes::new())) },
     ]
 }
 
@@ -67,7 +67,7 @@ fn the_encoding_of_log_records_is_fixed() {
         assert_eq!(after, written_bytes + u64::try_from(record.len()).unwrap());
         written_bytes = after;
         let read = decode_record(record).unwrap();
-        assert_eq!((read.entry, read.written_bytes), (entry, written_bytes));
+        assert_eq!((read.entry, read.cumulative_log_bytes), (entry, written_bytes));
     }
 }
 
@@ -114,7 +114,7 @@ fn the_encoding_of_appends_is_fixed() {
 #[test]
 fn the_encodings_of_other_messages_are_fixed() {
     assert_golden_bytes(
-        AppendResponse::Partial(Some(make_log_id(2, 1, 9).into())),
+        AppendResponse::PartialSuccess(Some(make_log_id(2, 1, 9).into())),
         "010101020000000000000001000000000000000900000000000000",
     );
     assert_golden_bytes(AppendResponse::HigherVote(Vote::new(4, 3).into()), "01030400000000000000030000000000000000");
@@ -188,7 +188,7 @@ fn sample_encodings() -> Vec<Bytes> {
     encodings.extend([
         encode_append(&request),
         encode(&StoredMembership::new(Some(make_log_id(2, 1, 10)), sample_membership())),
-        encode(&AppendResponse::Partial(Some(make_log_id(2, 1, 9).into()))),
+        encode(&AppendResponse::PartialSuccess(Some(make_log_id(2, 1, 9).into()))),
         encode::<AppendResult<TypeConfig>>(&Err(AppendError::Conflict { log_id: make_log_id(2, 1, 9), hint: None })),
         encode(&VoteMessage {
             is_pre_vote: false,

@@ -112,7 +112,10 @@ mod tests {
         cache.reset(begin);
         for index in begin..end {
             let log_id = EntryId { term: 1, node: 1, index }.into();
-            cache.push(LogRecord { written_bytes: index, entry: RaftEntry { log_id, payload: EntryPayload::Blank } });
+            cache.push(LogRecord {
+                cumulative_log_bytes: index,
+                entry: RaftEntry { log_id, payload: EntryPayload::Blank },
+            });
         }
         cache
     }

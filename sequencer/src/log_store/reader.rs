@@ -12,7 +12,7 @@ use openraft::{EntryPayload, OptionalSend, type_config::alias};
 use storage::StorageFault;
 
 use super::LogStoreInner;
-use crate::config::{Payload, RaftEntry, TypeConfig, Vote};
+use crate::config::{ProposalPayload, RaftEntry, TypeConfig, Vote};
 use crate::encoding;
 
 /// The maximum number of attempts at a read that races with a truncation or purge. Such races are rare, so the limit is
@@ -46,7 +46,11 @@ impl LogStoreInner {
         } else if begin >= state.cache.first_index() {
             ReadSource::Cache(state.cache.read(begin, end, bytes_max))
         } else {
-            ReadSource::Disk { begin, end: end.min(state.cache.first_index()), removal_count: state.removal_count }
+            ReadSource::Disk {
+                begin,
+                end: end.min(state.cache.first_index()),
+                removal_count: state.truncation_and_purge_count,
+            }
         }
     }
 
@@ -66,7 +70,7 @@ impl LogStoreInner {
             match read {
                 Ok(entries) if entries.first().is_some_and(|entry| entry.log_id.index == begin) => return Ok(entries),
                 // Retry, because a concurrent truncation or purge may have removed the entries.
-                _ if self.state().removal_count != removal_count => {}
+                _ if self.state().truncation_and_purge_count != removal_count => {}
                 Ok(_) => {
                     return Err(io::Error::other(format!("the log is missing entry {begin}, which it should hold")));
                 }
@@ -78,7 +82,7 @@ impl LogStoreInner {
 
     /// Reloads an entry's payload from the log if `entries_stream` omitted it because of its size.
     pub(crate) async fn with_payload(self: &Arc<Self>, entry: RaftEntry) -> io::Result<RaftEntry> {
-        if !matches!(&entry.payload, EntryPayload::Normal(Payload(bytes)) if bytes.is_empty()) {
+        if !matches!(&entry.payload, EntryPayload::Normal(ProposalPayload(bytes)) if bytes.is_empty()) {
             return Ok(entry);
         }
         let index = entry.log_id.index;
@@ -101,27 +105,27 @@ impl LogStoreInner {
     }
 
     /// Returns the total bytes ever written to the log, up to and including entry `index`. May block on disk I/O.
-    fn bytes_written_through(&self, index: u64) -> Result<Option<u64>, StorageFault> {
+    fn cumulative_bytes_at(&self, index: u64) -> Result<Option<u64>, StorageFault> {
         if let Some(record) = self.state().cache.get(index) {
-            return Ok(Some(record.written_bytes));
+            return Ok(Some(record.cumulative_log_bytes));
         }
         let found = self.engine.read(index..index.saturating_add(1), 1)?.pop();
-        Ok(found.and_then(|(_, bytes)| encoding::decode_record(bytes).ok()).map(|record| record.written_bytes))
+        Ok(found.and_then(|(_, bytes)| encoding::decode_record(bytes).ok()).map(|record| record.cumulative_log_bytes))
     }
 
     /// Returns the highest index through which the log can be purged while retaining at least `bytes_keep` bytes. May
     /// block on disk I/O.
-    pub(crate) fn purge_position(&self, bytes_keep: u64) -> Result<Option<u64>, StorageFault> {
+    pub(crate) fn highest_purgeable_index(&self, bytes_keep: u64) -> Result<Option<u64>, StorageFault> {
         let (begin, end, written) = {
             let state = self.state();
             (state.begin_index(), state.end_index(), state.written_bytes)
         };
-        // Binary-search `begin..=end` for the first entry to retain. This works because `bytes_written_through`
-        // increases with the index.
+        // Binary-search `begin..=end` for the first entry to retain. This works because `cumulative_bytes_at` increases
+        // with the index.
         let (mut low, mut high) = (begin, end);
         while low < high {
             let middle = low + (high - low) / 2;
-            let Some(through) = self.bytes_written_through(middle)? else { return Ok(None) };
+            let Some(through) = self.cumulative_bytes_at(middle)? else { return Ok(None) };
             if written.saturating_sub(through) >= bytes_keep {
                 low = middle + 1;
             } else {
@@ -131,15 +135,15 @@ impl LogStoreInner {
         Ok(low.checked_sub(1).filter(|last| *last >= begin))
     }
 
-    /// Runs `bytes_written_through` outside the async runtime.
-    pub(super) async fn bytes_written_through_offloaded(self: &Arc<Self>, index: u64) -> io::Result<Option<u64>> {
+    /// Runs `cumulative_bytes_at` outside the async runtime.
+    pub(super) async fn cumulative_bytes_at_async(self: &Arc<Self>, index: u64) -> io::Result<Option<u64>> {
         let shared = Arc::clone(self);
-        seams::offload(&*self.compute, move || shared.bytes_written_through(index)).await.map_err(io::Error::other)
+        seams::offload(&*self.compute, move || shared.cumulative_bytes_at(index)).await.map_err(io::Error::other)
     }
 }
 
 fn without_large_payload(mut entry: RaftEntry) -> RaftEntry {
-    if let EntryPayload::Normal(Payload(bytes)) = &mut entry.payload
+    if let EntryPayload::Normal(ProposalPayload(bytes)) = &mut entry.payload
         && bytes.len() > PREFETCHED_PAYLOAD_BYTES_MAX
     {
         *bytes = Bytes::new();

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::{LogStore, LogStoreInner, LogStoreReader, index_after, stopped_error};
-use crate::config::{LogId, Payload, RaftEntry, TypeConfig, Vote};
+use crate::config::{LogId, ProposalPayload, RaftEntry, TypeConfig, Vote};
 use crate::encoding::{self, LogRecord};
 use crate::fault::{FatalFault, FatalFaultLatch};
 
@@ -20,7 +20,7 @@ use crate::fault::{FatalFault, FatalFaultLatch};
 pub(super) struct PendingWrite {
     sync_completion: BoxFuture<'static, Result<(), StorageFault>>,
     /// For an append, the index after its last entry. All earlier entries are durable once this write is.
-    entries_end: Option<u64>,
+    entries_end_index: Option<u64>,
     callback: WriteCallback,
     queued_at: Instant,
 }
@@ -50,7 +50,7 @@ pub(super) async fn report_durable_writes(
             return;
         }
         shared.state().sync_times.record(pending.queued_at);
-        if let Some(end) = pending.entries_end {
+        if let Some(end) = pending.entries_end_index {
             let mut state = shared.state();
             state.durable_end_index = state.durable_end_index.max(end);
             let durable_end = state.durable_end_index;
@@ -74,7 +74,8 @@ impl LogStore {
         callback: WriteCallback,
     ) -> io::Result<()> {
         let sync_completion = self.inner.engine.append(batch);
-        let pending = PendingWrite { sync_completion, entries_end, callback, queued_at: Instant::now() };
+        let pending =
+            PendingWrite { sync_completion, entries_end_index: entries_end, callback, queued_at: Instant::now() };
         self.pending_writes.send(pending).await.map_err(|_closed| stopped_error())
     }
 
@@ -95,12 +96,12 @@ impl LogStore {
             batch = batch.put(entry.log_id.index, record);
             state.written_bytes = written;
             state.last_log_id = Some(entry.log_id);
-            state.cache.push(LogRecord { written_bytes: written, entry });
+            state.cache.push(LogRecord { cumulative_log_bytes: written, entry });
         }
-        if std::mem::take(&mut state.is_committed_dirty)
+        if std::mem::take(&mut state.is_commit_index_dirty)
             && let Some(committed) = state.last_committed
         {
-            batch = batch.put_meta(MetaKey::Committed, encoding::encode(&committed));
+            batch = batch.put_meta(MetaKey::LastCommittedEntry, encoding::encode(&committed));
         }
         state.assert_invariants();
         (batch, state.end_index())
@@ -137,12 +138,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut state = self.inner.state();
         state.last_committed = committed;
-        state.is_committed_dirty = true;
+        state.is_commit_index_dirty = true;
         if let Some(id) = committed {
             self.inner.election_backoff.record_commit(id.leader_id.term);
             let fallback_bytes =
                 if committed == state.last_log_id { state.written_bytes } else { state.committed_bytes };
-            state.committed_bytes = state.cache.get(id.index).map_or(fallback_bytes, |record| record.written_bytes);
+            state.committed_bytes =
+                state.cache.get(id.index).map_or(fallback_bytes, |record| record.cumulative_log_bytes);
         }
         Ok(())
     }
@@ -159,7 +161,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<RaftEntry> = entries.into_iter().collect();
         for entry in &entries {
-            if let EntryPayload::Normal(Payload(bytes)) = &entry.payload {
+            if let EntryPayload::Normal(ProposalPayload(bytes)) = &entry.payload {
                 self.inner.machine.on_append(entry.log_id.index, bytes);
             }
         }
@@ -185,7 +187,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.cache.truncate_from(from);
             state.last_log_id = last_log_id.or(state.last_purged);
             state.assert_invariants();
-            state.removal_count += 1;
+            state.truncation_and_purge_count += 1;
         }
         let batch = LogBatch::new().truncate_from(from);
         if is_injected(InjectedBug::TruncationBeforeSync) {
@@ -195,7 +197,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let mut state = self.inner.state();
         state.durable_end_index = from;
-        state.removal_count += 1;
+        state.truncation_and_purge_count += 1;
         Ok(())
     }
 
@@ -208,7 +210,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             );
             return Err(io::Error::other(reason));
         }
-        let written_bytes = self.inner.bytes_written_through_offloaded(log_id.index).await?;
+        let written_bytes = self.inner.cumulative_bytes_at_async(log_id.index).await?;
         {
             let mut state = self.inner.state();
             state.purged_bytes = written_bytes.unwrap_or(state.written_bytes);
@@ -222,10 +224,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.durable_end_index = state.durable_end_index.max(begin);
             state.cache.drop_before(begin);
             state.assert_invariants();
-            state.removal_count += 1;
+            state.truncation_and_purge_count += 1;
         }
         self.inner.publish_retained_bytes();
-        let batch = LogBatch::new().purge_through(log_id.index).put_meta(MetaKey::Purged, encoding::encode(&log_id));
+        let batch =
+            LogBatch::new().purge_through(log_id.index).put_meta(MetaKey::LastPurgedEntry, encoding::encode(&log_id));
         self.enqueue_write(batch, None, WriteCallback::Ignore).await
     }
 }

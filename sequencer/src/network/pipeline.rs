@@ -57,7 +57,7 @@ struct AppendPipeline<'a, S> {
     /// The time since which a newer commit index has been withheld from the follower.
     commit_delayed_since: Option<Instant>,
     /// When the oldest in-flight message was sent, or the stream last made progress.
-    waiting_since: Instant,
+    awaiting_response_since: Instant,
 }
 
 enum PipelineEvent {
@@ -98,7 +98,7 @@ where
         last_sent_commit: None,
         entries_sent_at: Instant::now(),
         commit_delayed_since: None,
-        waiting_since: Instant::now(),
+        awaiting_response_since: Instant::now(),
     };
     // Track reachability only once the stream is open. A member that cannot be connected to is already logged for
     // missing heartbeats.
@@ -133,10 +133,12 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
                 return Some(Err(rpc_error(&error)));
             }
             match event {
-                PipelineEvent::Response(Some(Ok(bytes))) if bytes.is_empty() => self.waiting_since = Instant::now(),
+                PipelineEvent::Response(Some(Ok(bytes))) if bytes.is_empty() => {
+                    self.awaiting_response_since = Instant::now()
+                }
                 PipelineEvent::Response(Some(Ok(bytes))) => {
-                    self.peer.append_timeout.record(self.waiting_since.elapsed());
-                    self.waiting_since = Instant::now();
+                    self.peer.append_timeout.record(self.awaiting_response_since.elapsed());
+                    self.awaiting_response_since = Instant::now();
                     self.in_flight_count = self.in_flight_count.saturating_sub(1);
                     return Some(encoding::decode(&bytes).map_err(|error| decode_error(&error)));
                 }
@@ -145,7 +147,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
                     return Some(Err(rpc_error(&stream_ended_error())));
                 }
                 PipelineEvent::TimedOut => {
-                    self.peer.append_timeout.record(self.waiting_since.elapsed());
+                    self.peer.append_timeout.record(self.awaiting_response_since.elapsed());
                     return Some(Err(rpc_error(&CallError::Timeout)));
                 }
                 PipelineEvent::Permit(permit) => self.permit = permit,
@@ -167,7 +169,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
     /// Waits for the next pipeline event. Every branch is cancel-safe: unread responses stay in their channel, and
     /// unread requests in their stream.
     async fn next_event(&mut self) -> PipelineEvent {
-        let deadline = self.waiting_since + self.peer.append_timeout.current;
+        let deadline = self.awaiting_response_since + self.peer.append_timeout.current;
         let may_send = self.in_flight_count < IN_FLIGHT_MESSAGES_MAX;
         let notice_due = self.commit_delayed_since.map_or(deadline, |since| since + COMMIT_NOTICE_DELAY);
         tokio::select! {
@@ -227,7 +229,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
         let permit = self.permit.take().expect("a request is only taken with a permit");
         drop(permit.send(encoding::encode_append(request)));
         if self.in_flight_count == 0 {
-            self.waiting_since = Instant::now();
+            self.awaiting_response_since = Instant::now();
         }
         (self.delayed_commit_notice, self.commit_delayed_since, self.last_sent_commit) =
             (None, None, request.leader_commit);

@@ -7,7 +7,7 @@ use seams::sync::Mutex;
 use tokio::time::Instant;
 
 /// How long the leader keeps sending commit indexes without delay after a follower has waited for a commit.
-const FOLLOWER_WAIT_WINDOW: Duration = Duration::from_secs(1);
+const IMMEDIATE_COMMIT_NOTICE_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct CommitWaiters {
@@ -20,6 +20,6 @@ impl CommitWaiters {
     }
 
     pub(super) fn has_waiting_followers(&self) -> bool {
-        self.last_waited_at.lock().is_some_and(|at| at.elapsed() < FOLLOWER_WAIT_WINDOW)
+        self.last_waited_at.lock().is_some_and(|at| at.elapsed() < IMMEDIATE_COMMIT_NOTICE_PERIOD)
     }
 }

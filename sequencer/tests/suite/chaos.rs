@@ -20,7 +20,7 @@ const NODE_COUNT: u64 = 3;
 fn small_log_options(id: u64) -> SequencerOptions {
     SequencerOptions {
         log_bytes_max: 6_000,
-        log_bytes_keep: 1_500,
+        log_bytes_after_compaction: 1_500,
         cache_bytes_max: 500,
         append_bytes_max: 400,
         apply_entries_max: 7,
@@ -51,7 +51,7 @@ fn spawn_proposal(node: Sequencer, entry: String, acknowledged: AcknowledgedEntr
                 let previous = acknowledged.lock().insert(response.id.index, entry);
                 assert_eq!(previous, None, "two entries at {}", response.id);
             }
-            Err(ProposeFault::Unknown(_)) => {}
+            Err(ProposeFault::OutcomeUnknown(_)) => {}
             Err(_) => refused.lock().push(entry),
         }
     }));

@@ -314,7 +314,7 @@ fn a_follower_applies_closely_spaced_entries_in_batches() {
         let leader = cluster.node(cluster.leader().await);
         let follower = cluster.node(leader.id() % 3 + 1);
         sleep(Duration::from_millis(100)).await;
-        let index = |node: &Sequencer| node.watch_applied().borrow().unwrap();
+        let index = |node: &Sequencer| node.watch_applied_index().borrow().unwrap();
         let first = index(leader);
         let proposals = (0..40).map(|millis| async move {
             sleep(Duration::from_millis(millis)).await;

@@ -15,7 +15,7 @@ use storage::{LogBatch, LogEngine};
 fn bounded_log_options(id: u64) -> SequencerOptions {
     SequencerOptions {
         log_bytes_max: 20_000,
-        log_bytes_keep: 5_000,
+        log_bytes_after_compaction: 5_000,
         cache_bytes_max: 3_000,
         append_bytes_max: 1_000,
         ..fast_options(id)
@@ -352,7 +352,7 @@ fn a_failed_leadership_transfer_does_not_block_the_cluster() {
         let next = (1..=3).find(|id| *id != old_leader).unwrap();
         cluster.isolate(next);
         let failed = cluster.node(old_leader).transfer_leader(next, Duration::from_millis(50)).await;
-        assert!(matches!(failed, Err(MemberFault::Unknown(_))), "{failed:?}");
+        assert!(matches!(failed, Err(MemberFault::OutcomeUnknown(_))), "{failed:?}");
         cluster.write("b").await;
         cluster.network.heal();
         assert_eq!(cluster.wait_for_agreement().await, ["a", "b"]);
@@ -412,7 +412,7 @@ fn a_deposed_leader_does_not_report_a_membership_change_as_done() {
             for result in results {
                 let is_expected_error = matches!(
                     result,
-                    Err(MemberFault::NotLeader { .. } | MemberFault::Unknown(_) | MemberFault::InProgress)
+                    Err(MemberFault::NotLeader { .. } | MemberFault::OutcomeUnknown(_) | MemberFault::InProgress)
                 );
                 assert!(is_expected_error, "seed {seed}: {result:?}");
             }

@@ -97,7 +97,7 @@ fn bootstrapping_refuses_a_used_node_id_or_log() {
         let log = MemoryLog::open(&disk, Duration::from_millis(1));
         for used in 1..=3 {
             let refused = bootstrap_after_restore(&*log, &restored, used, address(used)).await;
-            assert!(matches!(refused, Err(BootstrapFault::NumberUsed(number)) if number == used), "{refused:?}");
+            assert!(matches!(refused, Err(BootstrapFault::NodeIdAlreadyUsed(number)) if number == used), "{refused:?}");
         }
         let garbled = AppliedPosition { membership: bytes::Bytes::from_static(b"garbled"), ..restored.clone() };
         let refused = bootstrap_after_restore(&*log, &garbled, 4, address(4)).await;

@@ -82,7 +82,7 @@ pub fn fast_options(id: NodeId) -> SequencerOptions {
         snapshot_piece_timeout: Duration::from_millis(200),
         snapshot_install_timeout: Duration::from_secs(2),
         snapshot_piece_bytes: 100,
-        promote_lag_entries_max: 5,
+        learner_promotion_lag_entries_max: 5,
         ..SequencerOptions::new(id)
     }
 }

@@ -60,7 +60,7 @@ pub(super) enum CallFault {
     PoliciesUnsupported,
     /// A different validator responded at this address. This is not a Byzantine fault: addresses are reused, and
     /// announcements outlive their validators by some seconds.
-    OtherValidator(Party),
+    WrongValidatorResponded(Party),
     /// The validator's certificate or rejection reasons are invalid.
     InvalidReply(String),
 }
@@ -100,7 +100,7 @@ fn verify_reply(reply: &[u8], request: &EncodedRequest, validator: Option<Party>
     let reply = ValidateReply::decode(reply).map_err(|fault| CallFault::Failed(fault.to_string()))?;
     let responder = reply.certificate.validator;
     if validator.is_some_and(|expected| expected != responder) {
-        return Err(CallFault::OtherValidator(responder));
+        return Err(CallFault::WrongValidatorResponded(responder));
     }
     let single_validator = ValidatorSet { epoch: request.epoch, required: 1, keys: [responder].into() };
     let certificate = std::slice::from_ref(&reply.certificate);

@@ -38,7 +38,7 @@ impl Latencies {
 /// The multiple of the typical latency after which a request is also sent to another validator.
 const HEDGE_LATENCY_FACTOR: u32 = 3;
 /// If all validators are slow, the hedge delay may grow to this multiple of its configured maximum.
-const SLOW_POOL_DELAY_FACTOR: u32 = 3;
+const SLOW_POOL_HEDGE_DELAY_FACTOR: u32 = 3;
 
 /// Returns how long to wait for a response before also sending the request to another validator.
 ///
@@ -46,13 +46,13 @@ const SLOW_POOL_DELAY_FACTOR: u32 = 3;
 /// latency is the median of the validators' 95th percentiles, so that a slow minority cannot raise it.
 ///
 /// If all validators are busy, hedging only takes capacity from other bundles. The delay is therefore at least 1.5
-/// times the typical latency, up to [`SLOW_POOL_DELAY_FACTOR`] times `max`.
+/// times the typical latency, up to [`SLOW_POOL_HEDGE_DELAY_FACTOR`] times `max`.
 pub(super) fn hedge_delay(p95_latencies: impl Iterator<Item = Duration>, min: Duration, max: Duration) -> Duration {
     let mut sorted: Vec<Duration> = p95_latencies.collect();
     sorted.sort_unstable();
     let typical = sorted.get(sorted.len().saturating_sub(1) / 2);
     typical.map_or(max, |typical| {
-        let busy = typical.saturating_add(*typical / 2).min(max.saturating_mul(SLOW_POOL_DELAY_FACTOR));
+        let busy = typical.saturating_add(*typical / 2).min(max.saturating_mul(SLOW_POOL_HEDGE_DELAY_FACTOR));
         typical.saturating_mul(HEDGE_LATENCY_FACTOR).clamp(min, max).max(busy)
     })
 }

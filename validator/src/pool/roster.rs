@@ -54,7 +54,7 @@ const BUSY_BACKOFF_DEFAULT: Duration = Duration::from_millis(50);
 const NEARBY_ROUND_TRIP_MAX: Duration = Duration::from_millis(15);
 /// Interval between measurements of an instance's round-trip time. An instance is measured only if none of its recent
 /// responses was fast.
-const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
+const RTT_MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct ValidatorRoster {
@@ -64,7 +64,7 @@ pub(super) struct ValidatorRoster {
     instances: BTreeMap<ValidatorInstance, InstanceState>,
     configured_addresses: BTreeMap<Address, ConfiguredAddress>,
     /// The faulty validators, with the reasons.
-    faulty_validators: BTreeMap<Party, String>,
+    fault_reasons_by_validator: BTreeMap<Party, String>,
     epoch: u64,
     validator_keys: BTreeSet<Party>,
 }
@@ -79,7 +79,7 @@ pub(super) struct ValidatorInstance {
 /// The lease, health, load and statistics of one validator instance.
 #[derive(Debug)]
 struct InstanceState {
-    lease: Lease,
+    lease: InstanceLease,
     health: InstanceHealth,
     /// Number of failures since the instance's last successful response.
     consecutive_failure_count: u32,
@@ -96,16 +96,16 @@ struct InstanceState {
     latencies: Latencies,
     /// The latencies of empty bundles, which measure network delay without validation work.
     round_trip_times: Latencies,
-    next_measurement_at: Instant,
-    certified_count: u64,
-    certified_count_at_last_check: u64,
+    next_rtt_measurement_at: Instant,
+    certified_bundle_count: u64,
+    bundle_count_at_last_idle_check: u64,
     failure_count: u64,
     refusal_count: u64,
 }
 
 /// Determines how long the pool tracks a validator instance.
 #[derive(Debug, Clone, Copy)]
-enum Lease {
+enum InstanceLease {
     /// The instance is tracked permanently, because its address is configured.
     Configured,
     /// The instance is tracked until its latest announcement expires.
@@ -146,7 +146,7 @@ pub(super) struct Reservation {
 
 /// The result of choosing a validator.
 #[derive(Debug)]
-pub(super) enum Selection {
+pub(super) enum ValidatorSelection {
     Reserved(Reservation),
     /// All usable validators are at capacity. If some are backing off after an overload, the value is the earliest time
     /// at which to retry.
@@ -157,7 +157,7 @@ pub(super) enum Selection {
 
 /// Validators and instances to exclude from the choice for a bundle.
 #[derive(Debug)]
-pub(super) struct Exclusions<'a> {
+pub(super) struct ValidatorExclusions<'a> {
     /// Instances to which the bundle was already sent.
     pub(super) called_instances: &'a BTreeSet<ValidatorInstance>,
     /// The validators to exclude because their certificate has already arrived or is expected.
@@ -165,7 +165,7 @@ pub(super) struct Exclusions<'a> {
     /// Whether standby validators are excluded from the selection.
     pub(super) excludes_standbys: bool,
     /// Whether instances that do not support signing policies are excluded.
-    pub(super) excludes_outdated: bool,
+    pub(super) requires_policy_support: bool,
 }
 
 /// The reason for choosing another validator.
@@ -179,7 +179,7 @@ pub(super) enum SelectionReason {
 }
 
 impl InstanceState {
-    fn new(options: &PoolOptions, lease: Lease, now: Instant) -> Self {
+    fn new(options: &PoolOptions, lease: InstanceLease, now: Instant) -> Self {
         Self {
             lease,
             health: InstanceHealth::Healthy,
@@ -188,12 +188,12 @@ impl InstanceState {
             is_overloaded: false,
             next_upgrade_check_at: None,
             busy_until: now,
-            permits: Arc::new(Semaphore::new(options.in_flight_max)),
+            permits: Arc::new(Semaphore::new(options.in_flight_bundles_per_instance_max)),
             latencies: Latencies::default(),
             round_trip_times: Latencies::default(),
-            next_measurement_at: now,
-            certified_count: 0,
-            certified_count_at_last_check: 0,
+            next_rtt_measurement_at: now,
+            certified_bundle_count: 0,
+            bundle_count_at_last_idle_check: 0,
             failure_count: 0,
             refusal_count: 0,
         }
@@ -201,13 +201,13 @@ impl InstanceState {
 
     fn has_valid_lease(&self, now: Instant) -> bool {
         match self.lease {
-            Lease::Configured | Lease::Standby => true,
-            Lease::Announced { expires_at: expires, .. } => now < expires,
+            InstanceLease::Configured | InstanceLease::Standby => true,
+            InstanceLease::Announced { expires_at: expires, .. } => now < expires,
         }
     }
 
     fn is_standby(&self) -> bool {
-        matches!(self.lease, Lease::Standby)
+        matches!(self.lease, InstanceLease::Standby)
     }
 
     fn is_healthy(&self) -> bool {
@@ -216,14 +216,14 @@ impl InstanceState {
 
     /// Returns the instance's shortest round-trip time, or zero if the instance is in the same region or has not been
     /// measured.
-    fn network_distance(&self) -> Duration {
+    fn cross_region_rtt(&self) -> Duration {
         let Some(measured) = self.round_trip_times.shortest() else { return Duration::ZERO };
         let shortest = self.latencies.shortest().map_or(measured, |bundle| bundle.min(measured));
         if shortest > NEARBY_ROUND_TRIP_MAX { shortest } else { Duration::ZERO }
     }
 
-    fn in_flight_count(&self, options: &PoolOptions) -> usize {
-        options.in_flight_max.saturating_sub(self.permits.available_permits())
+    fn in_flight_bundle_count(&self, options: &PoolOptions) -> usize {
+        options.in_flight_bundles_per_instance_max.saturating_sub(self.permits.available_permits())
     }
 
     fn put_on_probation(&mut self, options: &PoolOptions, now: Instant, reason: &str, random: u64) {
@@ -243,8 +243,8 @@ impl ValidatorRoster {
             metrics: PoolMetrics::default(),
             local_key,
             instances: BTreeMap::new(),
-            configured_addresses: options.addresses.iter().map(configured_address).collect(),
-            faulty_validators: BTreeMap::new(),
+            configured_addresses: options.static_validator_addresses.iter().map(configured_address).collect(),
+            fault_reasons_by_validator: BTreeMap::new(),
             epoch: 0,
             validator_keys: BTreeSet::new(),
         }
@@ -267,50 +267,51 @@ impl ValidatorRoster {
         &self,
         options: &PoolOptions,
         set: &ValidatorSet,
-        excluded: &Exclusions<'_>,
+        excluded: &ValidatorExclusions<'_>,
         purpose: SelectionReason,
         now: Instant,
         random: u64,
-    ) -> Selection {
+    ) -> ValidatorSelection {
         let candidates: Vec<(&ValidatorInstance, &InstanceState)> = self.usable_instances(set, excluded).collect();
         if candidates.is_empty() {
-            return Selection::NoneUsable;
+            return ValidatorSelection::NoneUsable;
         }
         let load_max = match purpose {
-            SelectionReason::CertificateNeeded => options.in_flight_max,
-            SelectionReason::Hedge => options.in_flight_max.div_ceil(2),
+            SelectionReason::CertificateNeeded => options.in_flight_bundles_per_instance_max,
+            SelectionReason::Hedge => options.in_flight_bundles_per_instance_max.div_ceil(2),
         };
         let with_capacity = || {
             let ready = candidates.iter().filter(|(_, member)| member.busy_until <= now);
             ready
-                .map(|(instance, member)| (member.in_flight_count(options), *instance, *member))
+                .map(|(instance, member)| (member.in_flight_bundle_count(options), *instance, *member))
                 .filter(|(load, ..)| *load < load_max)
         };
-        let nearest = with_capacity().map(|(.., member)| member.network_distance()).min().unwrap_or_default();
+        let nearest = with_capacity().map(|(.., member)| member.cross_region_rtt()).min().unwrap_or_default();
         let near =
-            || with_capacity().filter(|(.., member)| member.network_distance() <= nearest + NEARBY_ROUND_TRIP_MAX);
+            || with_capacity().filter(|(.., member)| member.cross_region_rtt() <= nearest + NEARBY_ROUND_TRIP_MAX);
         let fewest = near().map(|(load, ..)| load).min();
         let least_loaded: Vec<_> = near().filter(|(load, ..)| Some(*load) == fewest).collect();
         let chosen_instance = random_index(random, least_loaded.len()).and_then(|index| least_loaded.get(index));
         let permit = chosen_instance.and_then(|(_, _, member)| Arc::clone(&member.permits).try_acquire_owned().ok());
         match (chosen_instance, permit) {
             (Some((_, instance, _)), Some(permit)) => {
-                Selection::Reserved(Reservation { instance: (*instance).clone(), permit })
+                ValidatorSelection::Reserved(Reservation { instance: (*instance).clone(), permit })
             }
-            _ => Selection::Wait(
+            _ => ValidatorSelection::Wait(
                 candidates.iter().map(|(_, member)| member.busy_until).filter(|until| *until > now).min(),
             ),
         }
     }
 
     pub(super) fn capacity(&self, options: &PoolOptions, set: &ValidatorSet) -> PoolCapacity {
-        let exclusions = Exclusions {
+        let exclusions = ValidatorExclusions {
             called_instances: &BTreeSet::new(),
             validators: BTreeSet::new(),
             excludes_standbys: true,
-            excludes_outdated: false,
+            requires_policy_support: false,
         };
-        let loads = || self.usable_instances(set, &exclusions).map(|(_, member)| member.in_flight_count(options));
+        let loads =
+            || self.usable_instances(set, &exclusions).map(|(_, member)| member.in_flight_bundle_count(options));
         let required_count = usize::from(set.required.max(1));
         PoolCapacity {
             total_slots: loads().count() / required_count,
@@ -319,32 +320,32 @@ impl ValidatorRoster {
     }
 
     /// Whether there are usable validators, and all are in other regions.
-    pub(super) fn are_all_distant(&self, set: &ValidatorSet) -> bool {
-        let exclusions = Exclusions {
+    pub(super) fn are_all_in_other_regions(&self, set: &ValidatorSet) -> bool {
+        let exclusions = ValidatorExclusions {
             called_instances: &BTreeSet::new(),
             validators: BTreeSet::new(),
             excludes_standbys: true,
-            excludes_outdated: false,
+            requires_policy_support: false,
         };
         self.usable_instances(set, &exclusions)
-            .map(|(_, member)| member.network_distance())
+            .map(|(_, member)| member.cross_region_rtt())
             .min()
             .is_some_and(|nearest| nearest > NEARBY_ROUND_TRIP_MAX)
     }
 
     /// Returns the validator instances whose round-trip time is due to be measured, and schedules their next
     /// measurement.
-    pub(super) fn due_measurements(&mut self, now: Instant) -> Vec<ValidatorInstance> {
+    pub(super) fn take_due_rtt_measurements(&mut self, now: Instant) -> Vec<ValidatorInstance> {
         let mut due_instances = Vec::new();
         for (instance, member) in &mut self.instances {
             let is_usable = member.is_healthy()
                 && !member.is_standby()
-                && !self.faulty_validators.contains_key(&instance.validator);
+                && !self.fault_reasons_by_validator.contains_key(&instance.validator);
             if is_usable
-                && member.next_measurement_at <= now
+                && member.next_rtt_measurement_at <= now
                 && member.latencies.shortest() > Some(NEARBY_ROUND_TRIP_MAX)
             {
-                member.next_measurement_at = now + MEASUREMENT_INTERVAL;
+                member.next_rtt_measurement_at = now + RTT_MEASUREMENT_INTERVAL;
                 due_instances.push(instance.clone());
             }
         }
@@ -360,24 +361,24 @@ impl ValidatorRoster {
     fn usable_instances<'a>(
         &'a self,
         set: &'a ValidatorSet,
-        excluded: &'a Exclusions<'_>,
+        excluded: &'a ValidatorExclusions<'_>,
     ) -> impl Iterator<Item = (&'a ValidatorInstance, &'a InstanceState)> {
         self.instances.iter().filter(move |(instance, member)| {
             let is_excluded_standby = excluded.excludes_standbys && member.is_standby();
-            let is_excluded_as_outdated = excluded.excludes_outdated && member.is_outdated();
+            let is_excluded_as_outdated = excluded.requires_policy_support && member.is_outdated();
             member.is_healthy()
                 && set.keys.contains(&instance.validator)
                 && !is_excluded_standby
                 && !is_excluded_as_outdated
                 && !excluded.called_instances.contains(instance)
                 && !excluded.validators.contains(&instance.validator)
-                && !self.faulty_validators.contains_key(&instance.validator)
+                && !self.fault_reasons_by_validator.contains_key(&instance.validator)
                 && instance.validator != self.local_key
         })
     }
 
     /// Returns the time after which a response counts as late, so that the request is hedged.
-    pub(super) fn hedge_delay(&self, options: &PoolOptions, excluded: &Exclusions<'_>) -> Duration {
+    pub(super) fn hedge_delay(&self, options: &PoolOptions, excluded: &ValidatorExclusions<'_>) -> Duration {
         let healthy =
             self.instances.values().filter(|it| it.is_healthy() && !(excluded.excludes_standbys && it.is_standby()));
         let p95_latencies = healthy.filter_map(|member| member.latencies.p95());
@@ -387,7 +388,7 @@ impl ValidatorRoster {
     pub(super) fn record_success(&mut self, instance: &ValidatorInstance, latency: Duration) {
         let Some(member) = self.instances.get_mut(instance) else { return };
         member.latencies.record(latency);
-        member.certified_count += 1;
+        member.certified_bundle_count += 1;
         member.consecutive_failure_count = 0;
         member.consecutive_refusal_count = 0;
         member.health = InstanceHealth::Healthy;
@@ -438,11 +439,11 @@ impl ValidatorRoster {
         let instances = self.instances.keys().filter(|instance| instance.validator == *validator);
         let addresses: Vec<&str> = instances.map(|instance| instance.address.as_str()).collect();
         tracing::error!(%validator, ?addresses, reason, "FAULTY VALIDATOR: remove its key from the validator set");
-        self.faulty_validators.entry(*validator).or_insert_with(|| reason.to_owned());
+        self.fault_reasons_by_validator.entry(*validator).or_insert_with(|| reason.to_owned());
     }
 
     pub(super) fn reinstate(&mut self, validator: &Party) -> bool {
-        self.faulty_validators.remove(validator).is_some()
+        self.fault_reasons_by_validator.remove(validator).is_some()
     }
 
     pub(super) fn record_announcement(
@@ -457,7 +458,8 @@ impl ValidatorRoster {
         if !self.instances.contains_key(&instance) {
             self.check_may_join(options, instance.validator, unix_ms)?;
         }
-        let lease = Lease::Announced { expires_at: now + options.announcement_lease, announced_unix_ms: unix_ms };
+        let lease =
+            InstanceLease::Announced { expires_at: now + options.announcement_lease, announced_unix_ms: unix_ms };
         let member = self.instances.entry(instance).or_insert_with_key(|ValidatorInstance { validator, address }| {
             tracing::info!(%validator, %address, "validator joined");
             InstanceState::new(options, lease, now)
@@ -465,8 +467,10 @@ impl ValidatorRoster {
         match member.lease {
             // Do not renew the lease for an older announcement, which arrived late or was replayed. If a validator's
             // clock was set back, its announcements are accepted again once the lease has expired.
-            Lease::Announced { announced_unix_ms: newest, .. } if unix_ms < newest => {}
-            Lease::Announced { .. } | Lease::Configured | Lease::Standby => member.lease = lease,
+            InstanceLease::Announced { announced_unix_ms: newest, .. } if unix_ms < newest => {}
+            InstanceLease::Announced { .. } | InstanceLease::Configured | InstanceLease::Standby => {
+                member.lease = lease
+            }
         }
         Ok(AnnounceReply { is_in_validator_set: self.validator_keys.contains(&announcement.validator()) })
     }
@@ -480,8 +484,8 @@ impl ValidatorRoster {
         }
         let instances = self.instances.iter().filter(|(instance, _)| instance.validator == validator);
         let announcement_times = instances.clone().filter_map(|(_, member)| match member.lease {
-            Lease::Configured | Lease::Standby => None,
-            Lease::Announced { announced_unix_ms: unix_ms, .. } => Some(unix_ms),
+            InstanceLease::Configured | InstanceLease::Standby => None,
+            InstanceLease::Announced { announced_unix_ms: unix_ms, .. } => Some(unix_ms),
         });
         let lease_ms = saturating::millis(options.announcement_lease);
         if announcement_times.max().is_some_and(|newest| unix_ms.saturating_add(lease_ms) < newest) {
@@ -496,7 +500,7 @@ impl ValidatorRoster {
     /// Removes the instances whose announcements have expired. Instances of faulty validators are retained, so that the
     /// status still reports them.
     fn remove_expired(&mut self, now: Instant) {
-        let faulty = &self.faulty_validators;
+        let faulty = &self.fault_reasons_by_validator;
         self.instances.retain(|ValidatorInstance { validator, address }, member| {
             let stays = member.has_valid_lease(now) || faulty.contains_key(validator);
             if !stays {
@@ -507,7 +511,7 @@ impl ValidatorRoster {
     }
 
     /// Returns the health probes that are due, and marks them as in flight.
-    pub(super) fn due_probes(&mut self, now: Instant) -> Vec<Probe> {
+    pub(super) fn take_due_probes(&mut self, now: Instant) -> Vec<Probe> {
         self.remove_expired(now);
         let mut probes = Vec::new();
         for (ValidatorInstance { validator, address }, member) in &mut self.instances {
@@ -522,7 +526,7 @@ impl ValidatorRoster {
         // Keep probing a configured address whose key is outside the validator set. It receives no bundles, so only a
         // probe can show that another validator has taken the address.
         let is_watched = |(instance, member): &(&ValidatorInstance, &InstanceState)| {
-            self.validator_keys.contains(&instance.validator) || !matches!(member.lease, Lease::Configured)
+            self.validator_keys.contains(&instance.validator) || !matches!(member.lease, InstanceLease::Configured)
         };
         let known_addresses: BTreeSet<&Address> =
             self.instances.iter().filter(is_watched).map(|(it, _)| &it.address).collect();
@@ -560,10 +564,10 @@ impl ValidatorRoster {
             }
             // Remove the instance, so that its address is probed again to discover the validator that now listens
             // there.
-            Err(CallFault::OtherValidator(_)) if matches!(member.lease, Lease::Configured) => {
+            Err(CallFault::WrongValidatorResponded(_)) if matches!(member.lease, InstanceLease::Configured) => {
                 self.instances.remove(instance);
             }
-            Err(CallFault::OtherValidator(other)) => {
+            Err(CallFault::WrongValidatorResponded(other)) => {
                 member.put_on_probation(options, now, &wrong_validator_message(&other), random);
             }
             Err(CallFault::Failed(reason) | CallFault::InvalidReply(reason)) => {
@@ -591,12 +595,14 @@ impl ValidatorRoster {
             now + probation_period(options, configured_address.failure_count.max(1), random);
         let Some(validator) = found else { return };
         self.instances.retain(|other, member| {
-            other.address != *address || other.validator == validator || !matches!(member.lease, Lease::Configured)
+            other.address != *address
+                || other.validator == validator
+                || !matches!(member.lease, InstanceLease::Configured)
         });
         let instance = ValidatorInstance { validator, address: address.clone() };
         self.instances.entry(instance).or_insert_with(|| {
             tracing::info!(%validator, %address, "validator found at a configured address");
-            InstanceState::new(options, Lease::Configured, now)
+            InstanceState::new(options, InstanceLease::Configured, now)
         });
     }
 
@@ -604,14 +610,14 @@ impl ValidatorRoster {
         let reported_instances = self
             .instances
             .iter()
-            .filter(|(it, member)| !member.is_standby() || self.faulty_validators.contains_key(&it.validator));
+            .filter(|(it, member)| !member.is_standby() || self.fault_reasons_by_validator.contains_key(&it.validator));
         let members = reported_instances.map(|(ValidatorInstance { validator, address }, member)| ValidatorStatus {
             address: address.clone(),
             key: Some(*validator),
             state: self.validator_state(validator, member),
-            in_flight_count: member.in_flight_count(options),
+            in_flight_bundle_count: member.in_flight_bundle_count(options),
             latency_p95: member.latencies.p95(),
-            certified_count: member.certified_count,
+            certified_bundle_count: member.certified_bundle_count,
             failure_count: member.failure_count,
             refusal_count: member.refusal_count,
         });
@@ -622,9 +628,9 @@ impl ValidatorRoster {
             address: address.clone(),
             key: None,
             state: ValidatorState::UnknownKey,
-            in_flight_count: 0,
+            in_flight_bundle_count: 0,
             latency_p95: None,
-            certified_count: 0,
+            certified_bundle_count: 0,
             failure_count: u64::from(configured_address.failure_count),
             refusal_count: 0,
         });
@@ -632,7 +638,7 @@ impl ValidatorRoster {
     }
 
     fn validator_state(&self, validator: &Party, member: &InstanceState) -> ValidatorState {
-        if let Some(reason) = self.faulty_validators.get(validator) {
+        if let Some(reason) = self.fault_reasons_by_validator.get(validator) {
             return ValidatorState::Faulty { reason: reason.clone() };
         }
         if !self.validator_keys.contains(validator) {
@@ -656,7 +662,7 @@ pub(super) fn wrong_validator_message(other: &Party) -> String {
 /// time.
 fn probation_period(options: &PoolOptions, failures: u32, random: u64) -> Duration {
     let doublings = failures.saturating_sub(1).min(16);
-    let period = options.probation_min.saturating_mul(1 << doublings).min(options.probation_max);
+    let period = options.probation_period_min.saturating_mul(1 << doublings).min(options.probation_period_max);
     let quarter = period / 4;
     let jitter = u32::try_from(random % 1_000).expect("below 1,000");
     period - quarter + quarter * jitter / 1_000

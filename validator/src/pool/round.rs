@@ -15,7 +15,7 @@ use seams::{offload, tasks};
 use tokio::time::{Instant, sleep_until};
 
 use super::call::{self, CallFault, EncodedRequest, VerifiedReply};
-use super::roster::{Exclusions, Reservation, Selection, SelectionReason, ValidatorInstance};
+use super::roster::{Reservation, SelectionReason, ValidatorExclusions, ValidatorInstance, ValidatorSelection};
 use super::{CertifiedBundle, PoolFault, PoolInner};
 use crate::check::BundleVerdicts;
 
@@ -29,7 +29,7 @@ pub(super) struct CertificationRound {
     request: Arc<EncodedRequest>,
     required_certificate_count: usize,
     /// The certificates so far: one per validator, all in agreement.
-    certificates: BTreeMap<Party, VerifiedReply>,
+    replies_by_validator: BTreeMap<Party, VerifiedReply>,
     /// The instances that were sent the bundle, except those that refused it as overloaded.
     called_instances: BTreeSet<ValidatorInstance>,
     /// Instances that have not responded yet, each with the time at which its response counts as late.
@@ -43,7 +43,7 @@ pub(super) struct CertificationRound {
 }
 
 /// The next step in certifying a bundle, after all currently possible calls to validators have been started.
-enum NextStep {
+enum CertificationAction {
     /// Wait for the validators that were already called to respond.
     AwaitResponses,
     /// Wait for responses or free capacity. Capacity may become free at the given time, or whenever the pool reports a
@@ -70,7 +70,7 @@ impl CertificationRound {
             validator_set: set,
             request,
             required_certificate_count: required_count,
-            certificates: BTreeMap::new(),
+            replies_by_validator: BTreeMap::new(),
             called_instances: BTreeSet::new(),
             hedge_deadlines: BTreeMap::new(),
             calls: FuturesUnordered::new(),
@@ -82,18 +82,18 @@ impl CertificationRound {
     pub(super) async fn run(mut self) -> Result<CertifiedBundle, PoolFault> {
         let inner = Arc::clone(&self.pool);
         let deadline = Instant::now() + inner.options.certify_timeout;
-        while self.certificates.len() < self.required_certificate_count {
+        while self.replies_by_validator.len() < self.required_certificate_count {
             // Subscribe before looking for available validators, so that no notification is missed.
             let roster_change = inner.roster_changed.notified();
             tokio::pin!(roster_change);
             let next_step = self.start_calls();
             let (retry_at, listening) = match next_step {
-                NextStep::TooFewValidators => {
+                CertificationAction::TooFewValidators => {
                     self.use_fallback_validators().await?;
                     continue;
                 }
-                NextStep::AwaitResponses => (None, false),
-                NextStep::AwaitCapacity(until) => (until, true),
+                CertificationAction::AwaitResponses => (None, false),
+                CertificationAction::AwaitCapacity(until) => (until, true),
             };
             let now = Instant::now();
             let late = self.hedge_deadlines.values().copied().filter(|late_at| *late_at > now).min();
@@ -106,7 +106,7 @@ impl CertificationRound {
                 () = sleep_until(wake) => {
                     if Instant::now() >= deadline {
                         let waited = inner.options.certify_timeout;
-                        return Err(PoolFault::TimedOut { received_count: self.certificates.len(), required_count: self.required_certificate_count, wait_time: waited });
+                        return Err(PoolFault::TimedOut { received_count: self.replies_by_validator.len(), required_count: self.required_certificate_count, wait_time: waited });
                     }
                 }
             }
@@ -115,53 +115,53 @@ impl CertificationRound {
     }
 
     /// Calls validators until enough certificates have arrived or are expected in time.
-    fn start_calls(&mut self) -> NextStep {
+    fn start_calls(&mut self) -> CertificationAction {
         loop {
             let now = Instant::now();
-            if self.expected_validators(|late_at| late_at > now).len() >= self.required_certificate_count {
-                return NextStep::AwaitResponses;
+            if self.responded_or_pending_validators(|late_at| late_at > now).len() >= self.required_certificate_count {
+                return CertificationAction::AwaitResponses;
             }
-            let certified_or_pending = self.expected_validators(|_| true);
+            let certified_or_pending = self.responded_or_pending_validators(|_| true);
             let has_enough_calls = certified_or_pending.len() >= self.required_certificate_count;
             // Exclude validators with a pending call, unless this request hedges a slow call. A second instance of the
             // same validator cannot add another certificate.
             let (purpose, validators) = match has_enough_calls {
-                true => (SelectionReason::Hedge, self.certificates.keys().copied().collect()),
+                true => (SelectionReason::Hedge, self.replies_by_validator.keys().copied().collect()),
                 false => (SelectionReason::CertificateNeeded, certified_or_pending),
             };
-            let exclusions = Exclusions {
+            let exclusions = ValidatorExclusions {
                 called_instances: &self.called_instances,
                 validators,
                 excludes_standbys: !self.uses_standbys,
-                excludes_outdated: self.request.uses_policies,
+                requires_policy_support: self.request.uses_policies,
             };
             let random = self.pool.random_u64();
             let mut roster = self.pool.roster();
             match roster.reserve_instance(&self.pool.options, &self.validator_set, &exclusions, purpose, now, random) {
-                Selection::Reserved(reservation) => {
+                ValidatorSelection::Reserved(reservation) => {
                     let late_at = now + roster.hedge_delay(&self.pool.options, &exclusions);
                     if purpose == SelectionReason::Hedge {
-                        roster.metrics.hedge_count += 1;
+                        roster.metrics.hedged_request_count += 1;
                     }
                     drop(roster);
                     self.spawn_call(reservation, late_at);
                 }
-                Selection::Wait(until) => return NextStep::AwaitCapacity(until),
-                Selection::NoneUsable if has_enough_calls => return NextStep::AwaitResponses,
-                Selection::NoneUsable => return NextStep::TooFewValidators,
+                ValidatorSelection::Wait(until) => return CertificationAction::AwaitCapacity(until),
+                ValidatorSelection::NoneUsable if has_enough_calls => return CertificationAction::AwaitResponses,
+                ValidatorSelection::NoneUsable => return CertificationAction::TooFewValidators,
             }
         }
     }
 
     /// Returns the validators that have delivered a certificate, or have a pending call whose hedge deadline satisfies
     /// `include_pending`.
-    fn expected_validators(&self, include_pending: impl Fn(Instant) -> bool) -> BTreeSet<Party> {
+    fn responded_or_pending_validators(&self, include_pending: impl Fn(Instant) -> bool) -> BTreeSet<Party> {
         let pending = self
             .hedge_deadlines
             .iter()
             .filter(|(_, late_at)| include_pending(**late_at))
             .map(|(instance, _)| instance.validator);
-        self.certificates.keys().copied().chain(pending).collect()
+        self.replies_by_validator.keys().copied().chain(pending).collect()
     }
 
     /// Calls a validator in a separate task, so that the call completes and is recorded even if its result is no longer
@@ -191,10 +191,10 @@ impl CertificationRound {
         self.hedge_deadlines.remove(&instance);
         match result {
             // Ignore the reply, because another instance of this validator has already delivered a certificate.
-            Ok(_) if self.certificates.contains_key(&instance.validator) => {}
+            Ok(_) if self.replies_by_validator.contains_key(&instance.validator) => {}
             Ok(verified) => {
-                let differs = self.certificates.values().any(|other| other.rejections != verified.rejections);
-                self.certificates.insert(instance.validator, verified);
+                let differs = self.replies_by_validator.values().any(|other| other.rejections != verified.rejections);
+                self.replies_by_validator.insert(instance.validator, verified);
                 if differs && self.local_verdicts.is_none() {
                     self.pool.roster().metrics.disagreement_count += 1;
                     self.check_locally().await;
@@ -207,7 +207,7 @@ impl CertificationRound {
             Err(
                 CallFault::Failed(_)
                 | CallFault::PoliciesUnsupported
-                | CallFault::OtherValidator(_)
+                | CallFault::WrongValidatorResponded(_)
                 | CallFault::InvalidReply(_),
             ) => {}
         }
@@ -217,15 +217,15 @@ impl CertificationRound {
     /// enables the standby validators if that is not enough.
     async fn use_fallback_validators(&mut self) -> Result<(), PoolFault> {
         let local = self.pool.local_key.party();
-        let can_fall_back = self.validator_set.keys.contains(&local) && !self.certificates.contains_key(&local);
-        let validators = self.expected_validators(|_| true);
+        let can_fall_back = self.validator_set.keys.contains(&local) && !self.replies_by_validator.contains_key(&local);
+        let validators = self.responded_or_pending_validators(|_| true);
         let expected = validators.len() + usize::from(can_fall_back);
         if expected < self.required_certificate_count {
-            let exclusions = Exclusions {
+            let exclusions = ValidatorExclusions {
                 called_instances: &self.called_instances,
                 validators,
                 excludes_standbys: false,
-                excludes_outdated: self.request.uses_policies,
+                requires_policy_support: self.request.uses_policies,
             };
             let found = expected + self.pool.roster().usable_validator_count(&self.validator_set, &exclusions);
             if found < self.required_certificate_count {
@@ -243,8 +243,8 @@ impl CertificationRound {
         let certificate = local_verdicts.certify(self.layout.digest(), self.validator_set.epoch, &self.pool.local_key);
         let rejections = local_verdicts.rejections();
         self.mark_disagreeing_validators_faulty();
-        self.certificates.insert(local, VerifiedReply { certificate, rejections });
-        self.pool.roster().metrics.fallback_bundle_count += 1;
+        self.replies_by_validator.insert(local, VerifiedReply { certificate, rejections });
+        self.pool.roster().metrics.local_fallback_bundle_count += 1;
         Ok(())
     }
 
@@ -266,7 +266,7 @@ impl CertificationRound {
         let Some(local_verdicts) = &self.local_verdicts else { return };
         let local_verdicts = local_verdicts.rejections();
         let mut roster = self.pool.roster();
-        self.certificates.retain(|validator, verified| {
+        self.replies_by_validator.retain(|validator, verified| {
             let honest = verified.rejections == local_verdicts;
             if !honest {
                 roster.mark_faulty(validator, "it signed incorrect verdicts or returned incorrect reasons");
@@ -277,15 +277,15 @@ impl CertificationRound {
 
     fn finish(self) -> CertifiedBundle {
         if self.uses_standbys {
-            self.pool.roster().metrics.standby_bundle_count += 1;
+            self.pool.roster().metrics.standby_certified_bundle_count += 1;
         }
         let rejections =
-            self.certificates.values().next().map(|verified| verified.rejections.clone()).unwrap_or_default();
+            self.replies_by_validator.values().next().map(|verified| verified.rejections.clone()).unwrap_or_default();
         assert!(
-            self.certificates.values().all(|verified| verified.rejections == rejections),
+            self.replies_by_validator.values().all(|verified| verified.rejections == rejections),
             "the certificates agree"
         );
-        let certificates = self.certificates.into_values().map(|verified| verified.certificate).collect();
+        let certificates = self.replies_by_validator.into_values().map(|verified| verified.certificate).collect();
         CertifiedBundle { certificates, rejections }
     }
 }

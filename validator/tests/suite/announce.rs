@@ -58,15 +58,15 @@ async fn a_validator_stays_in_the_pool_only_while_it_announces_itself() {
     network.update_endpoint(&hanging, |endpoint| endpoint.is_unresponsive = true);
     let announcer = announcer(&network, &[hanging, node.clone()]);
     let announce_status = announcer.announce_status.clone();
-    assert_eq!(announce_status.check_in_use(), Err("node-0:1: has not responded yet".to_owned()));
+    assert_eq!(announce_status.check_accepted_by_any_node(), Err("node-0:1: has not responded yet".to_owned()));
     assert_eq!(
-        AnnounceStatus::for_nodes(&[]).check_in_use(),
+        AnnounceStatus::for_nodes(&[]).check_accepted_by_any_node(),
         Ok(()),
         "the nodes are configured with the validator's address"
     );
     let announcing = tasks::spawn(announcer.run());
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(announce_status.check_in_use(), Ok(()));
+    assert_eq!(announce_status.check_accepted_by_any_node(), Ok(()));
     let status = pool.status();
     assert_eq!(status.len(), 1);
     assert_eq!(status[0].key, Some(party(1)));
@@ -93,14 +93,14 @@ async fn a_validator_with_an_unconfigured_key_reports_how_to_add_it() {
     let announce_status = announcer.announce_status.clone();
     let _announcing = tasks::spawn(announcer.run());
     sleep(Duration::from_secs(3)).await;
-    let reason = announce_status.check_in_use().unwrap_err();
+    let reason = announce_status.check_accepted_by_any_node().unwrap_err();
     assert!(
         reason.starts_with("node-0:1: ") && reason.ends_with(&format!("seriatim admin add-validator {}", party(1))),
         "{reason}"
     );
     pool.update_validator_set(&validator_set(2, 1, &[1, 2]));
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(announce_status.check_in_use(), Ok(()));
+    assert_eq!(announce_status.check_accepted_by_any_node(), Ok(()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use seams::Address;
 use tokio::time::{Instant, sleep};
 use validator::message::{Announcement, ValidateReply};
-use validator::{PolicyWork, PoolFault, ValidatorPool, ValidatorState};
+use validator::{PolicyValidationCost, PoolFault, ValidatorPool, ValidatorState};
 
 use crate::support::{
     MemoryNetwork, announce, identity, key, network, options, party, pool_with, service, small_bundle, validator_set,
@@ -37,7 +37,7 @@ fn calls_per_instance(network: &MemoryNetwork, number: u8) -> Vec<u64> {
 async fn certify(pool: &ValidatorPool, required: u16, keys: &[u8]) -> Result<Vec<ledger::Party>, PoolFault> {
     let (bundle, layout) = small_bundle();
     let set = validator_set(1, required, keys);
-    let certified = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, &set).await?;
+    let certified = pool.certify(bundle, Arc::clone(&layout), PolicyValidationCost::NONE, &set).await?;
     // Check that a replica would accept the certificates, which requires them to come from distinct validators.
     set.admit(&layout.digest(), 3, &certified.certificates).unwrap();
     Ok(certified.certificates.iter().map(|certificate| certificate.validator).collect())
@@ -52,7 +52,7 @@ async fn instances_share_the_work_of_their_validator() {
         }
     }
     assert_eq!(calls_per_instance(&network, 1), [40, 40, 40]);
-    assert_eq!(pool.status().iter().map(|status| status.certified_count).collect::<Vec<_>>(), [40, 40, 40]);
+    assert_eq!(pool.status().iter().map(|status| status.certified_bundle_count).collect::<Vec<_>>(), [40, 40, 40]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -71,7 +71,7 @@ async fn a_slow_or_dead_instance_is_replaced_by_another() {
     // Expect 40 ms at worst. The pool sends a hedged request after 30 ms (three times the typical latency), and the
     // other instance responds in 10 ms.
     assert_eq!(longest, Duration::from_millis(40));
-    assert!(pool.metrics().hedge_count > 0);
+    assert!(pool.metrics().hedged_request_count > 0);
     network.remove(&instance_address(1, 1));
     for _ in 0..20 {
         certify(&pool, 1, &[1]).await.unwrap();
@@ -79,8 +79,8 @@ async fn a_slow_or_dead_instance_is_replaced_by_another() {
     let probation = pool.status().into_iter().filter(|it| matches!(it.state, ValidatorState::Probation { .. }));
     assert_eq!(probation.map(|it| it.address).collect::<Vec<_>>(), [instance_address(1, 1)]);
     sleep(Duration::from_secs(5)).await;
-    assert!(pool.status().iter().all(|status| status.in_flight_count == 0));
-    assert_eq!(pool.metrics().fallback_bundle_count, 0);
+    assert!(pool.status().iter().all(|status| status.in_flight_bundle_count == 0));
+    assert_eq!(pool.metrics().local_fallback_bundle_count, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,7 +12,7 @@ use ledger::policy::{
 };
 use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{Body, Hash, Limits, LogTime, Party, Sequence, Signature};
-use validator::{PolicyWork, PoolFault, PoolOptions, ValidatorPool, ValidatorState};
+use validator::{PolicyValidationCost, PoolFault, PoolOptions, ValidatorPool, ValidatorState};
 
 use crate::support::{
     TestTransactionKind, address, announce, body, identity, network, options, party, pool, pool_with, submission,
@@ -45,7 +45,7 @@ async fn certify_and_list_signers(
     builder.push(Sequence::default(), &members);
     let bundle = Bytes::from(builder.finish());
     let layout = Arc::new(BundleLayout::read(&bundle, &Limits::V1).unwrap());
-    let certified = pool.certify(bundle, layout, PolicyWork::estimate(&members), set).await?;
+    let certified = pool.certify(bundle, layout, PolicyValidationCost::estimate(&members), set).await?;
     assert_eq!(certified.rejections, []);
     Ok(certified.certificates.iter().map(|certificate| certificate.validator).collect())
 }
@@ -68,14 +68,19 @@ fn the_work_estimate_detects_policy_transactions_exactly_as_the_decoder_does() {
         let body = Body { signers: vec![party(1); signers], seen_head, ..body(0) };
         samples.push(ReceivedTransaction::encode_authorized(body, vec![authorization.clone(); signers]).1);
     }
-    assert_eq!(samples.iter().filter(|sample| PolicyWork::estimate(&[sample]).uses_policies()).count(), 3);
+    assert_eq!(samples.iter().filter(|sample| PolicyValidationCost::estimate(&[sample]).uses_policies()).count(), 3);
     for sample in samples {
         for (index, byte) in (0..sample.len()).flat_map(|index| (0..4).map(move |byte| (index, byte))) {
             let mut changed = sample.clone();
             changed[index] = byte;
             for bytes in [&changed[..], &changed[..index]] {
                 let expected = ReceivedTransaction::decode(bytes).is_ok_and(|received| received.uses_policies());
-                assert_eq!(PolicyWork::estimate(&[bytes]).uses_policies(), expected, "{}", hex::encode(bytes));
+                assert_eq!(
+                    PolicyValidationCost::estimate(&[bytes]).uses_policies(),
+                    expected,
+                    "{}",
+                    hex::encode(bytes)
+                );
             }
         }
     }
@@ -106,13 +111,13 @@ async fn an_outdated_validator_gets_only_ordinary_bundles_until_it_is_upgraded()
     assert_eq!(network.call_count(&address(1)), 1);
     assert_eq!(certify_and_list_signers(&pool, &both_required, ordinary_transaction()).await.unwrap().len(), 2);
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(pool.outdated_addresses(&one_required), [address(1)]);
+    assert_eq!(pool.outdated_validator_addresses(&one_required), [address(1)]);
     assert!(pool.status().iter().all(|validator| validator.state == ValidatorState::Healthy));
     assert_eq!([&one_required, &both_required].map(|set| pool.is_missing_policy_support(set)), [false, true]);
     assert!(certify_and_list_signers(&pool, &both_required, policy_transaction(1)).await.is_err());
 
     network.update_endpoint(&address(1), |endpoint| endpoint.tamper_request = None);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert!(pool.outdated_addresses(&one_required).is_empty());
+    assert!(pool.outdated_validator_addresses(&one_required).is_empty());
     assert_eq!(certify_and_list_signers(&pool, &both_required, policy_transaction(1)).await.unwrap().len(), 2);
 }

@@ -12,8 +12,8 @@ use seams::{Compute, Inline, Method, Service, TaskGroup};
 use tokio::time::{Instant, sleep};
 use validator::message::{ValidateReply, ValidateRequest};
 use validator::{
-    CertifiedBundle, PolicyWork, PoolCapacity, PoolFault, PoolOptions, ServiceOptions, ValidatorPool, ValidatorService,
-    ValidatorState,
+    CertifiedBundle, PolicyValidationCost, PoolCapacity, PoolFault, PoolOptions, ServiceOptions, ValidatorPool,
+    ValidatorService, ValidatorState,
 };
 
 use crate::support::{
@@ -23,7 +23,7 @@ use crate::support::{
 
 async fn certify(pool: &ValidatorPool, set: &ledger::certificate::ValidatorSet) -> Result<CertifiedBundle, PoolFault> {
     let (bundle, layout) = small_bundle();
-    let certified = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, set).await?;
+    let certified = pool.certify(bundle, Arc::clone(&layout), PolicyValidationCost::NONE, set).await?;
     // Check that a replica would accept the certificates that the pool returned.
     let verdicts = set.admit(&layout.digest(), 3, &certified.certificates).unwrap();
     assert_eq!([0, 1, 2].map(|index| verdicts.passed(index).unwrap()), [true, false, true]);
@@ -87,8 +87,8 @@ async fn bundles_are_spread_over_the_validators() {
     assert_eq!(
         (
             pool.metrics().certified_bundle_count,
-            pool.metrics().hedge_count,
-            pool.metrics().fallback_bundle_count
+            pool.metrics().hedged_request_count,
+            pool.metrics().local_fallback_bundle_count
         ),
         (120, 0, 0)
     );
@@ -114,20 +114,20 @@ async fn capacity_is_divided_by_the_required_certificates() {
 #[tokio::test(start_paused = true)]
 async fn a_bundle_waits_for_capacity_rather_than_overload_a_validator() {
     let network = network(&[1]);
-    let pool = pool_with(PoolOptions { in_flight_max: 2, ..options() }, &network);
+    let pool = pool_with(PoolOptions { in_flight_bundles_per_instance_max: 2, ..options() }, &network);
     announce(&pool, 1, 1);
     let set = validator_set(1, 1, &[1, 200]);
     let started_at = Instant::now();
     let all = join_all((0..10).map(|_| certify(&pool, &set)));
     let watch = async {
         sleep(Duration::from_millis(5)).await;
-        pool.status()[0].in_flight_count
+        pool.status()[0].in_flight_bundle_count
     };
     let (results, in_flight) = futures::join!(all, watch);
     results.into_iter().for_each(|result| drop(result.unwrap()));
     assert_eq!(in_flight, 2);
     assert_eq!(started_at.elapsed(), Duration::from_millis(50));
-    assert_eq!(pool.metrics().fallback_bundle_count, 0, "a saturated validator is not replaced by this node");
+    assert_eq!(pool.metrics().local_fallback_bundle_count, 0, "a saturated validator is not replaced by this node");
 }
 
 #[tokio::test(start_paused = true)]
@@ -148,10 +148,10 @@ async fn a_straggler_is_hedged_and_its_late_response_is_harmless() {
     // Expect 40 ms at worst. The pool sends a hedged request after 30 ms (three times the typical latency), and the
     // other validator responds in 10 ms.
     assert_eq!(longest, Duration::from_millis(40));
-    assert!(pool.metrics().hedge_count > 0);
+    assert!(pool.metrics().hedged_request_count > 0);
     sleep(Duration::from_secs(5)).await;
     assert_eq!(validator_state(&pool, 2), ValidatorState::Healthy);
-    assert!(pool.status().iter().all(|status| status.in_flight_count == 0));
+    assert!(pool.status().iter().all(|status| status.in_flight_bundle_count == 0));
     assert_eq!(pool.metrics().failure_count, 0);
 }
 
@@ -166,7 +166,7 @@ async fn a_silent_validator_is_dropped_and_its_bundles_are_certified_elsewhere()
     }
     sleep(options().call_timeout).await;
     assert!(is_on_probation(&pool, 1));
-    assert_eq!(pool.metrics().fallback_bundle_count, 0);
+    assert_eq!(pool.metrics().local_fallback_bundle_count, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -185,14 +185,14 @@ async fn a_dead_validator_is_put_on_probation_until_it_recovers() {
     let probes = network.call_count(&address(1)) - before;
     assert!((5..=9).contains(&probes), "{probes} probes in 30 s");
     network.restore(&address(1), dead);
-    sleep(options().probation_max).await;
+    sleep(options().probation_period_max).await;
     assert_eq!(validator_state(&pool, 1), ValidatorState::Healthy);
     let before = network.call_count(&address(1));
     for _ in 0..20 {
         certify(&pool, &set).await.unwrap();
     }
     assert!(network.call_count(&address(1)) > before);
-    assert_eq!(pool.metrics().fallback_bundle_count, 0);
+    assert_eq!(pool.metrics().local_fallback_bundle_count, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -203,7 +203,7 @@ async fn concurrent_failed_calls_count_as_one_failure() {
     let set = validator_set(1, 1, &[1, 200]);
     join_all((0..8).map(|_| certify(&pool, &set))).await.into_iter().for_each(|result| drop(result.unwrap()));
     assert!(matches!(validator_state(&pool, 1), ValidatorState::Probation { failure_count: 1, .. }));
-    assert_eq!((pool.metrics().failure_count, pool.metrics().fallback_bundle_count), (8, 8));
+    assert_eq!((pool.metrics().failure_count, pool.metrics().local_fallback_bundle_count), (8, 8));
 }
 
 #[tokio::test(start_paused = true)]
@@ -304,7 +304,7 @@ async fn a_validator_is_used_again_after_its_faulty_state_is_cleared() {
     tamper_with_replies(&network, 1, |reply| reply.certificate.signature = Signature::from_bytes([9; 64]));
     let set = validator_set(1, 1, &[1, 200]);
     certify(&pool, &set).await.unwrap();
-    assert_eq!(pool.metrics().fallback_bundle_count, 1);
+    assert_eq!(pool.metrics().local_fallback_bundle_count, 1);
     network.update_endpoint(&address(1), |endpoint| endpoint.tamper_response = None);
     assert!(pool.reinstate(&party(1)));
     assert!(!pool.reinstate(&party(1)));
@@ -331,7 +331,7 @@ async fn the_node_certifies_without_validators_if_its_key_is_in_the_set() {
     let pool = pool(&network(&[]), &[]);
     let certified = certify(&pool, &validator_set(1, 1, &[1, 200])).await.unwrap();
     assert_eq!(certified.certificates[0].validator, local_key().party());
-    assert_eq!(pool.metrics().fallback_bundle_count, 1);
+    assert_eq!(pool.metrics().local_fallback_bundle_count, 1);
     let faults = [(validator_set(2, 1, &[1]), 0, 1), (validator_set(3, 2, &[1, 200]), 1, 2)];
     for (set, found, required) in faults {
         assert_eq!(
@@ -339,7 +339,7 @@ async fn the_node_certifies_without_validators_if_its_key_is_in_the_set() {
             Err(PoolFault::TooFewValidators { available_count: found, required_count: required })
         );
     }
-    assert_eq!(pool.metrics().fallback_bundle_count, 1);
+    assert_eq!(pool.metrics().local_fallback_bundle_count, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -375,7 +375,7 @@ async fn keys_outside_the_set_are_never_used() {
 async fn a_probe_finds_the_key_at_a_configured_address() {
     let network = network(&[1]);
     let addresses = vec![address(1), address(2)];
-    let pool = pool_with(PoolOptions { addresses, ..options() }, &network);
+    let pool = pool_with(PoolOptions { static_validator_addresses: addresses, ..options() }, &network);
     pool.update_validator_set(&validator_set(1, 1, &[1, 2]));
     sleep(Duration::from_secs(1)).await;
     assert_eq!(validator_state(&pool, 1), ValidatorState::Healthy);
@@ -383,7 +383,7 @@ async fn a_probe_finds_the_key_at_a_configured_address() {
     assert_eq!((unknown.address, unknown.state), (address(2), ValidatorState::UnknownKey));
     // a validator starts at the second address, and a probe finds it
     network.register(&address(2), Arc::new(service(2)));
-    sleep(options().probation_max).await;
+    sleep(options().probation_period_max).await;
     assert_eq!(validator_state(&pool, 2), ValidatorState::Healthy);
     // Start a validator with a different key at the same address. The pool must discover the new key, and must not
     // treat it as Byzantine.
@@ -401,7 +401,8 @@ async fn a_probe_finds_the_key_at_a_configured_address() {
 #[tokio::test(start_paused = true)]
 async fn the_successor_of_a_removed_key_is_found_at_a_configured_address() {
     let network = network(&[1, 2]);
-    let pool = pool_with(PoolOptions { addresses: vec![address(1), address(2)], ..options() }, &network);
+    let pool =
+        pool_with(PoolOptions { static_validator_addresses: vec![address(1), address(2)], ..options() }, &network);
     pool.update_validator_set(&validator_set(1, 2, &[1, 2]));
     sleep(Duration::from_secs(1)).await;
     assert_eq!(validator_state(&pool, 2), ValidatorState::Healthy);
@@ -438,7 +439,7 @@ async fn an_overloaded_validator_is_not_called_before_its_retry_time() {
     let started_at = Instant::now();
     certify(&pool, &alone).await.unwrap();
     assert!(started_at.elapsed() > Duration::from_millis(500));
-    assert_eq!(pool.metrics().fallback_bundle_count, 1);
+    assert_eq!(pool.metrics().local_fallback_bundle_count, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -464,7 +465,7 @@ async fn a_cancelled_bundle_releases_its_permit() {
         assert!(cancelled.is_err());
     }
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(pool.status()[0].in_flight_count, 0);
+    assert_eq!(pool.status()[0].in_flight_bundle_count, 0);
     certify(&pool, &set).await.unwrap();
 }
 
@@ -542,7 +543,7 @@ async fn run_events(events: Vec<PoolEvent>, required: u16) {
         }
     }
     sleep(Duration::from_secs(10)).await;
-    assert!(pool.status().iter().all(|status| status.in_flight_count == 0));
+    assert!(pool.status().iter().all(|status| status.in_flight_bundle_count == 0));
 }
 
 /// A service that accepts calls but sends invalid responses.
@@ -594,7 +595,7 @@ async fn the_node_validates_small_bundles_locally_if_its_own_certificate_suffice
         // tried immediately.
         set.epoch += 1;
         assert_ne!(certify(&pool, &set).await.unwrap().certificates[0].validator, local_key().party());
-        assert_eq!(pool.metrics().fallback_bundle_count, 0);
+        assert_eq!(pool.metrics().local_fallback_bundle_count, 0);
     }
 }
 
@@ -626,7 +627,7 @@ async fn a_node_offloads_the_validation_of_larger_bundles() {
     certify(&pool, &set).await.unwrap();
     for (transactions, offloaded) in [(3, 0), (100, 2)] {
         let (bundle, layout) = bundle(&vec![vec![TestTransactionKind::Valid]; transactions]);
-        let certified = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, &set).await.unwrap();
+        let certified = pool.certify(bundle, Arc::clone(&layout), PolicyValidationCost::NONE, &set).await.unwrap();
         assert_eq!(certified.certificates[0].validator, local_key().party());
         assert_eq!(set.admit(&layout.digest(), transactions, &certified.certificates).unwrap().passed(0), Some(true));
         assert_eq!(jobs.0.load(Ordering::Relaxed), offloaded);

@@ -6,7 +6,9 @@ use futures::poll;
 use ledger::Limits;
 use seams::sync::Mutex;
 use seams::{CallError, Compute, Inline, Method, Service};
-use validator::message::{REFUSED_MALFORMED, REFUSED_METHOD, REFUSED_OVERLOADED, ValidateReply, ValidateRequest};
+use validator::message::{
+    REFUSED_MALFORMED, REFUSED_OVERLOADED, REFUSED_UNSUPPORTED_METHOD, ValidateReply, ValidateRequest,
+};
 use validator::{ServiceOptions, ValidatorService};
 
 use crate::support::{TestTransactionKind, bundle, identity, key, service, small_bundle, validator_set};
@@ -33,7 +35,7 @@ async fn the_service_returns_a_valid_certificate_for_the_requested_epoch() {
             metrics.certified_bundle_count,
             metrics.transaction_count,
             metrics.rejected_transaction_count,
-            metrics.in_flight_count
+            metrics.in_flight_bundle_count
         ),
         (1, 3, 1, 0)
     );
@@ -62,7 +64,7 @@ async fn an_unreadable_request_is_refused_with_the_reason() {
     assert_eq!(code, REFUSED_MALFORMED);
     assert!(message.contains("unexpected end of data"), "{message}");
     let (code, ..) = expect_refusal(service.handle(Method::Forward, Bytes::new()).await);
-    assert_eq!(code, REFUSED_METHOD);
+    assert_eq!(code, REFUSED_UNSUPPORTED_METHOD);
     assert_eq!(service.metrics().malformed_request_count, 2);
 }
 
@@ -110,20 +112,20 @@ async fn requests_beyond_the_limit_are_refused_until_a_permit_is_free() {
     assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
     // Cancel the first request. Its job has not finished, so it must keep its permit.
     drop(first);
-    assert_eq!(service.metrics().in_flight_count, 2);
+    assert_eq!(service.metrics().in_flight_bundle_count, 2);
     let (code, _, retry_after) = expect_refusal(service.validate(request.clone()).await);
     assert_eq!((code, retry_after), (REFUSED_OVERLOADED, Some(Duration::from_millis(30))));
     let jobs = std::mem::take(&mut *compute.0.lock());
     jobs.into_iter().for_each(|job| job());
     second.await.unwrap();
     let metrics = service.metrics();
-    assert_eq!((metrics.in_flight_count, metrics.refusal_count, metrics.certified_bundle_count), (0, 1, 3));
+    assert_eq!((metrics.in_flight_bundle_count, metrics.refusal_count, metrics.certified_bundle_count), (0, 1, 3));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_benchmark_delay_applies_to_one_response_at_a_time() {
     let wait_per_transaction = Duration::from_millis(2);
-    let options = ServiceOptions { wait_per_transaction, ..ServiceOptions::default() };
+    let options = ServiceOptions { simulated_delay_per_transaction: wait_per_transaction, ..ServiceOptions::default() };
     let service = ValidatorService::new(options, identity(), Limits::V1, key(1), Arc::new(Inline));
     let (bundle, layout) = small_bundle();
     let request = ValidateRequest { epoch: 0, bundle, uses_policies: false }.encode();

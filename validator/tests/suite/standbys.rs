@@ -11,7 +11,7 @@ use seams::Inline;
 use tokio::time::sleep;
 use validator::CertificateAvailability::{self, Insufficient, NeedsStandbys, Sufficient};
 use validator::message::ValidateReply;
-use validator::{PolicyWork, PoolFault, ServiceOptions, ValidatorPool, ValidatorService, ValidatorState};
+use validator::{PolicyValidationCost, PoolFault, ServiceOptions, ValidatorPool, ValidatorService, ValidatorState};
 
 use crate::support::{address, identity, key, network, party, pool, service, small_bundle, validator_set};
 
@@ -22,7 +22,7 @@ fn set_standbys(pool: &ValidatorPool, set: &ValidatorSet, standbys: &[u8]) {
 
 async fn certify_and_list_signers(pool: &ValidatorPool, set: &ValidatorSet) -> Result<Vec<Party>, PoolFault> {
     let (bundle, layout) = small_bundle();
-    let certificates = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, set).await?.certificates;
+    let certificates = pool.certify(bundle, Arc::clone(&layout), PolicyValidationCost::NONE, set).await?.certificates;
     assert_eq!(set.admit(&layout.digest(), 3, &certificates).unwrap().passed(1), Some(false));
     Ok(certificates.iter().map(|certificate| certificate.validator).collect())
 }
@@ -53,7 +53,7 @@ async fn a_standby_is_called_only_while_the_validators_and_this_node_are_too_few
     network.restore(&address(1), validator);
     assert_eq!(poll_certificate_supply(6, &pool, &set).await, Sufficient);
     assert!(certify_and_list_signers(&pool, &set).await.unwrap().contains(&party(1)));
-    assert_eq!(pool.metrics().standby_bundle_count, 1);
+    assert_eq!(pool.metrics().standby_certified_bundle_count, 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -61,7 +61,7 @@ impl ArchiveModel {
             new.into_iter().try_for_each(|(number, bytes)| self.add_attestation(number, &bytes))?;
             let status = replica.state().proof_status();
             self.archive.world.count_checks(Property::GaplessProofs, 1);
-            for batch in 1..=status.attested_batch {
+            for batch in 1..=status.attested_through_batch {
                 let (proofs, required) =
                     (self.provers_by_batch.get(&batch).map_or(0, BTreeSet::len), status.required_prover_count);
                 if proofs < usize::from(required) && !self.is_in_acknowledged_gap(batch) {
@@ -94,7 +94,7 @@ impl ArchiveModel {
         }
         for batch in self.last_archived_batch + 1..first_retained {
             world.count_checks(Property::CompleteHistory, 1);
-            let found = reader.batches(batch).await.map_err(|problem| problem.message)?;
+            let found = reader.read_batches_from(batch).await.map_err(|problem| problem.message)?;
             let applied = cluster.observations().batch(batch);
             if !found.first().is_some_and(|found| applied.is_none_or(|applied| *applied == *found)) {
                 return Err(format!("batch {batch} is pruned, but the archive does not have it"));
@@ -105,7 +105,7 @@ impl ArchiveModel {
             world.count_checks(Property::CompleteHistory, 1);
             let attestation = &self.attestations[&number];
             let batch = attestation.findings.statement.first_batch;
-            let found = reader.attestations(batch, batch).await.map_err(|problem| problem.message)?;
+            let found = reader.read_attestations(batch, batch).await.map_err(|problem| problem.message)?;
             if !found.iter().any(|found| found.attestation == *attestation) {
                 return Err(format!(
                     "attestation {number} of batch {batch} is pruned, but the archive does not have it"
@@ -180,7 +180,7 @@ impl ArchiveModel {
 fn retained_attestations(state: &LedgerState, mut from: u64) -> Option<BTreeMap<u64, bytes::Bytes>> {
     let mut all = BTreeMap::new();
     loop {
-        let page = state.attestations(from, ATTESTATIONS_MAX).ok()?;
+        let page = state.encoded_attestation_page(from, ATTESTATIONS_MAX).ok()?;
         let Some((last, _)) = page.last() else { return Some(all) };
         from = last + 1;
         all.extend(page);

@@ -167,7 +167,7 @@ impl ArchiveNemesis {
         }
         provers.stop(prover).await;
         let has_attested =
-            cluster.replicas().iter().any(|(_, it)| it.state().coverage().batches_by_prover.contains_key(&old));
+            cluster.replicas().iter().any(|(_, it)| it.state().coverage().proved_batches_by_prover.contains_key(&old));
         let predecessor = (rng.chance(500) && has_attested).then_some(old);
         world.tally(if predecessor.is_some() {
             "a key succeeds another"

@@ -162,9 +162,11 @@ async fn await_progress(ArchiveNemesis { archive, provers, .. }: &ArchiveNemesis
         let metrics: Vec<_> = (0..provers.count()).map(|number| provers.metrics(number).unwrap_or_default()).collect();
         let has_resumed = states().all(|state| state.earliest_evidence_batch() > batch_after_faults)
             && metrics.iter().all(|it| {
-                it.last_attested_batch > batch_after_faults && it.stuck_reason.is_none() && it.faulty_nodes.is_empty()
+                it.last_attested_batch > batch_after_faults
+                    && it.stuck_reason.is_none()
+                    && it.faults_by_node_address.is_empty()
             });
-        if has_resumed && states().all(|state| state.proof_status().attested_batch == newest) {
+        if has_resumed && states().all(|state| state.proof_status().attested_through_batch == newest) {
             return;
         }
         if Instant::now() > deadline {

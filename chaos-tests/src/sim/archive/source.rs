@@ -56,14 +56,14 @@ impl BackupNode for SimBackupNode {
         &self.name
     }
 
-    async fn report(&self) -> Result<NodeReport, Problem> {
+    async fn fetch_report(&self) -> Result<NodeReport, Problem> {
         self.cluster_info().await?;
         let head = self.client.position(Consistency::Linearizable).await?;
         let cluster = self.cluster_info().await?;
         let members = cluster.members.iter().filter(|member| !member.key.is_empty());
         let members = members.map(|member| (member.node, member.key.to_vec())).collect();
         let identity = ClusterIdentity { incarnation: cluster.incarnation.to_vec(), members };
-        Ok(NodeReport { head, identity, time_ms: cluster.log_time_ms })
+        Ok(NodeReport { head, identity, ledger_time_ms: cluster.log_time_ms })
     }
 
     async fn stream_batches(&self, from_batch: u64) -> Result<BatchRecordStream, Problem> {
@@ -97,12 +97,12 @@ impl BackupNode for SimBackupNode {
         Ok(Some(self.client.head(Consistency::Local).await?).filter(|signed| 2 * signed.signatures.len() > voters))
     }
 
-    async fn subtrees(&self, subtrees: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
+    async fn subtree_hashes(&self, subtrees: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
         self.client.subtrees(subtrees).await
     }
 
-    async fn coverage(&self) -> Result<ProofCoverage, Problem> {
-        self.client.coverage(Consistency::Linearizable).await
+    async fn proof_coverage(&self) -> Result<ProofCoverage, Problem> {
+        self.client.proof_coverage(Consistency::Linearizable).await
     }
 
     async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem> {

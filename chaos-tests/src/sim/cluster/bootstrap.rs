@@ -50,7 +50,7 @@ impl SimCluster {
         }
         let founders = self.nodes().len();
         let has_all_registrations = |replica: &Replica| {
-            let registered = replica.state().registry().map_or(0, |registry| registry.disks_by_node.len());
+            let registered = replica.state().disk_registry().map_or(0, |registry| registry.disks_by_node.len());
             replica.state().configuration().nodes.len() == founders
                 && (registered == founders || self.0.options.protocol < Protocol::REGISTRY)
         };

@@ -54,7 +54,7 @@ impl SimCluster {
 
     /// Reads the governed settings from a random node, with linearizable consistency.
     pub(in crate::sim) async fn governance_status(&self) -> Option<GovernanceStatus> {
-        let read = |api: Api| async move { api.governance(None, Consistency::Linearizable).await };
+        let read = |api: Api| async move { api.governance_status_and_changes(None, Consistency::Linearizable).await };
         Some(self.call(self.random_running_node()?, read).await?.ok()?.0)
     }
 

@@ -38,7 +38,7 @@ impl MembershipStep {
             (Self::Remove(id), Err(MemberFault::Refused(_))) => {
                 !members.voters.contains_key(id) && !members.learners.contains_key(id)
             }
-            (_, Err(MemberFault::NotLeader { .. } | MemberFault::InProgress | MemberFault::Unknown(_))) => false,
+            (_, Err(MemberFault::NotLeader { .. } | MemberFault::InProgress | MemberFault::OutcomeUnknown(_))) => false,
         }
     }
 }

@@ -68,7 +68,7 @@ impl SimCluster {
             || IntegrityTracker::load(id, volume, machine.clock.clone()).expect("a simulated record can be read");
         let integrity = repair.unwrap_or_else(load);
         machine.process().integrity = Some(integrity.clone());
-        let vote = || LogExtent::read(&*log).ok().map(|extent| extent.vote);
+        let vote = || LogExtent::read(&*log).ok().map(|extent| extent.vote_term_and_node);
         let vote_before_repair = integrity.has_corrupt_tables().then(vote).flatten();
         let dependencies = ReplicaDependencies {
             transport: self.0.network.node_endpoint(self.identity_of(id), address.clone()),
@@ -171,7 +171,7 @@ impl SimCluster {
             apply_entries_max: 16,
             cache_bytes_max: 8 * 1024,
             log_bytes_max: options.log_bytes_max,
-            log_bytes_keep: options.log_bytes_max / 4,
+            log_bytes_after_compaction: options.log_bytes_max / 4,
             ..sequencer::SequencerOptions::new(id)
         };
         if let Some(rtt) = options.rtt_max {
@@ -179,7 +179,7 @@ impl SimCluster {
         }
         let gateway = GatewayOptions {
             bundle_transactions_max: 8,
-            bundles_in_flight_base: options.bundles_in_flight_max.min(2),
+            bundles_in_flight_base_limit: options.bundles_in_flight_max.min(2),
             bundles_in_flight_max: options.bundles_in_flight_max,
             forward_timeout: Duration::from_millis(500) + options.rtt_max.unwrap_or_default() * 2,
             ..GatewayOptions::default()
@@ -187,7 +187,7 @@ impl SimCluster {
         let pool = PoolOptions {
             call_timeout: Duration::from_millis(500),
             certify_timeout: Duration::from_secs(2),
-            probation_max: Duration::from_secs(2),
+            probation_period_max: Duration::from_secs(2),
             // Simulated bundles are small, and most of them must go to the validators to be exposed to validator
             // faults.
             local_validation_bytes_max: if id == 3 { 1024 } else { 0 },
@@ -206,19 +206,19 @@ impl SimCluster {
         };
         ReplicaOptions {
             identity,
-            key,
+            signing_key: key,
             sequencer,
             peers,
             gateway,
-            pool,
-            validation,
+            validator_pool: pool,
+            validator_service: validation,
             flush_thresholds: flush_size,
             history_filter_bytes: state::FILTER_BYTES_DEFAULT,
             // Only node 1 processes small entries inline, while the other nodes prepare every entry ahead of applying
             // it. This tests that both code paths give the same result.
             inline_entry_bytes_max: if id == 1 { node::state_machine::INLINE_ENTRY_BYTES_MAX } else { 0 },
-            protocol_newest,
-            accepted_clock_date_ms: None,
+            newest_supported_protocol: protocol_newest,
+            allowed_clock_jump_date_ms: None,
             preferred_leaders: options.preferred_leaders.clone(),
             accepted_state_hash: accepted_state,
             expects_governors: id > options.nodes && self.has_governors(),
@@ -292,7 +292,7 @@ impl SimCluster {
             identity: self.0.identity,
             address: self.address(id),
             http_address: None,
-            started_empty: false,
+            started_with_empty_disk: false,
             forms_single_node_cluster: false,
             is_founding_member: false,
         }

@@ -273,7 +273,7 @@ impl FirmApplications {
         let attempt = self.auditor.begin_attempt(order, step, &format!("at {}, as a dry run", desk.address()));
         self.auditor.record_no_effect(&attempt);
         let dry_run = desk.call(|engine| async move {
-            engine.dry_runs().begin(Arc::new(UnrestrictedCaller)).check(0, instruction).await.result().await
+            engine.dry_run_service().begin(Arc::new(UnrestrictedCaller)).check(0, instruction).await.result().await
         });
         match dry_run.await {
             Some(Ok(view)) => self.auditor.check_dry_run(&attempt, view.repeats),
@@ -331,7 +331,7 @@ impl FirmApplications {
                 .settlement_lookup()
                 .find_by_reference(&desk_engine::Visibility::ALL, &reference, Some(trader.name().to_owned()))
                 .await?;
-            engine.presenter().lookup_view(&found).await.map(|view| (view, found.warning.is_some()))
+            engine.presenter().view_of_lookup_result(&found).await.map(|view| (view, found.warning.is_some()))
         });
         let (is_true, response) = match found.await {
             Some(Ok((view, is_unconfirmed))) => {

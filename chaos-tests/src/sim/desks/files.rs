@@ -122,9 +122,11 @@ impl FirmApplications {
             let is_unsettled = !state.iter().any(|booking| booking.moves_money());
             match report.status {
                 LineStatus::Settled => has_moved,
-                LineStatus::Open => is_offered,
+                LineStatus::AwaitingCounterparty => is_offered,
                 LineStatus::NotDue => dry_run || (is_unsettled && !is_offered),
-                LineStatus::DryRunPassed => dry_run && if report.has_settled_before { has_moved } else { is_unsettled },
+                LineStatus::DryRunPassed => {
+                    dry_run && if report.was_already_settled { has_moved } else { is_unsettled }
+                }
                 LineStatus::Failed => false,
             }
         };
@@ -138,8 +140,10 @@ impl FirmApplications {
 async fn run_file(engine: Arc<Engine>, file: String, dry_run: bool) -> Result<Vec<LineReport>, String> {
     let spooled = engine.spool().receive(stream::iter([Ok::<_, Infallible>(Bytes::from(file))])).await;
     let options = FileOptions { dry_run, ..FileOptions::default() };
-    let run =
-        engine.files().run(Arc::new(UnrestrictedCaller), spooled.map_err(|fault| fault.to_string())?, options).await;
+    let run = engine
+        .trade_file_service()
+        .run(Arc::new(UnrestrictedCaller), spooled.map_err(|fault| fault.to_string())?, options)
+        .await;
     let reports: Vec<_> = run.map_err(|fault| fault.to_string())?.reports.collect().await;
     Ok(reports.into_iter().map_while(Result::ok).collect())
 }

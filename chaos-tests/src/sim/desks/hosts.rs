@@ -8,7 +8,9 @@ use std::time::Duration;
 use client::party_file::{KeySource, PartyFile};
 use client::testkit::Interceptor;
 use client::{Client, ClientBuilder, Key, KeySigner, Signer};
-use desk_engine::{DeskDisk, DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, PartyFiles, StrategyChoice};
+use desk_engine::{
+    ContentionStrategySettings, DeskDisk, DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, PartyFiles,
+};
 use seams::sync::Mutex;
 use seams::{Address, TaskGroup};
 use tokio::time::sleep;
@@ -211,9 +213,12 @@ impl DeskHost {
         let options = EngineOptions {
             disk: Arc::new(disk),
             data_dir: DATA_DIR.into(),
-            keys: self.0.keys.clone(),
-            address_book: Path::new(DATA_DIR).join("address-book.toml"),
-            strategies: StrategyChoice { default_strategy: self.0.strategy.parse()?, by_asset: Vec::new() },
+            key_service: self.0.keys.clone(),
+            address_book_path: Path::new(DATA_DIR).join("address-book.toml"),
+            contention_strategies: ContentionStrategySettings {
+                default_strategy: self.0.strategy.parse()?,
+                asset_overrides: Vec::new(),
+            },
             rebuild_journal: new_journal,
         };
         let engine = Engine::open(self.client(), options)?;

@@ -148,7 +148,9 @@ impl EventReader {
     /// Reconciles the reader with the model and resumes from the desk's current cursor.
     async fn resynchronise(&mut self, desk: &DeskHost) {
         let started_at = self.callers.auditor.venue.current_history_point();
-        let now = desk.call(|engine| async move { engine.event_reader().events(ReadRequest::default()).await }).await;
+        let now = desk
+            .call(|engine| async move { engine.event_reader().open_event_stream(ReadRequest::default()).await })
+            .await;
         let Some(Ok(after)) = now.map(|cursor| cursor.map(|cursor| cursor.start_cursor())) else { return };
         let position = after.journal_position().unwrap_or_default();
         let incarnations = self.callers.auditor.venue.incarnations();
@@ -248,8 +250,10 @@ async fn read_events_after(
 ) -> (Vec<SettlementJson>, Result<(), Problem>) {
     let mut items = Vec::new();
     let reading = async {
-        let mut cursor =
-            engine.event_reader().events(ReadRequest { after_cursor: Some(after), ..ReadRequest::default() }).await?;
+        let mut cursor = engine
+            .event_reader()
+            .open_event_stream(ReadRequest { after_cursor: Some(after), ..ReadRequest::default() })
+            .await?;
         for _ in 0..reads_max {
             let Ok(next) = timeout(IDLE_TIMEOUT, cursor.next()).await else { break };
             match next? {

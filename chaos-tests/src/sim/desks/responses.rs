@@ -172,7 +172,7 @@ impl ResponseAuditor {
         self.check(Property::CorrectResponses, !is_validity_too_long, || {
             format!("{attempt} is refused for good: {error}")
         });
-        if matches!(error, EngineError::Problem(_) | EngineError::NotSent(_)) {
+        if matches!(error, EngineError::Problem(_) | EngineError::TransactionNotSent(_)) {
             return;
         }
         let is_unfulfilled = |incarnation: &SimIncarnation, batch| {

@@ -146,7 +146,7 @@ pub(super) fn draw_cluster_options(world: &Simulation) -> ClusterOptions {
         flush_size: FlushThresholds {
             row_count: saturating::to_usize(world.between(50..=2_000)),
             bytes: usize::MAX,
-            entry_count: usize::MAX,
+            log_entry_count: usize::MAX,
         },
         heartbeat: Duration::from_millis(150),
         rtt_max: None,

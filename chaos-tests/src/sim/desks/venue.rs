@@ -65,7 +65,7 @@ impl SettlementVenue {
         let observations = Observations::new(world, &Recorder::new(world, &Arc::default()));
         let cluster = SimCluster::new(world, &network, &observations, options.clone());
         cluster.bootstrap().await;
-        let incarnation = cluster.replica(1).and_then(|(_, replica)| replica.state().registry());
+        let incarnation = cluster.replica(1).and_then(|(_, replica)| replica.state().disk_registry());
         let ledger = Addressee::new(cluster.identity().cluster, incarnation.map(|it| *it.incarnation.as_bytes()));
         let first = SimIncarnation {
             network,
@@ -139,7 +139,7 @@ impl SettlementVenue {
         )
         .await
         .ok()?;
-        let ledger = Addressee::new(cluster.identity().cluster, Some(*state.registry()?.incarnation.as_bytes()));
+        let ledger = Addressee::new(cluster.identity().cluster, Some(*state.disk_registry()?.incarnation.as_bytes()));
         *self.backup.lock() = Some(PreparedRestore { incarnation, batch: state.head().batch, disk, ledger });
         Some(())
     }

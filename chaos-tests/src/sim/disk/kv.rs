@@ -8,10 +8,10 @@ use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use seams::sync::Mutex;
-use storage::kv::SNAPSHOTS_RETAINED;
+use storage::kv::RETAINED_SNAPSHOTS_MAX;
 use storage::{
-    DataKind, DetachedContent, DetachedTables, FileEntry, KvChanges, KvStore, Manifest, RowExpiry, ScrubItem,
-    ScrubStep, SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
+    DetachedTables, FileEntry, InitialTableContent, KvChanges, KvStore, Manifest, RowExpiry, ScrubItem, ScrubStep,
+    SnapshotSink, SnapshotSource, StorageFault, StoredDataKind, Table, WriteOptions,
 };
 
 use self::snapshot::{CONTENT_FILE, SimSnapshot, SimSnapshotSink};
@@ -227,7 +227,7 @@ impl SimKvStore {
 fn lock_if_alive(medium: &SimKvStorage, handle_id: u64) -> Result<MutexGuard<'_, SimKvStorageState>, StorageFault> {
     let state = medium.state();
     let dead = state.current_handle_id != handle_id || medium.conditions.is_dead();
-    if dead { Err(StorageFault::Stopped) } else { Ok(state) }
+    if dead { Err(StorageFault::EngineClosed) } else { Ok(state) }
 }
 
 impl KvStore for SimKvStore {
@@ -284,7 +284,7 @@ impl KvStore for SimKvStore {
 
     /// Drops the expired rows either immediately and durably, or not at all. These are the two extremes that a real
     /// store allows.
-    fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
+    fn set_row_expiry(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
         let state = &mut *self.lock_if_alive()?;
         // Use the row count to decide whether to drop the rows, because drawing a random number would change the run of
         // every regression seed.
@@ -320,7 +320,7 @@ impl KvStore for SimKvStore {
         state.was_hashed_before_corruption = is_known;
         let snapshot = Arc::new(SimSnapshot::new(label, content, hash));
         state.snapshots.push_back(Arc::clone(&snapshot));
-        if state.snapshots.len() > SNAPSHOTS_RETAINED {
+        if state.snapshots.len() > RETAINED_SNAPSHOTS_MAX {
             state.snapshots.pop_front();
         }
         drop(state);
@@ -338,12 +338,15 @@ impl KvStore for SimKvStore {
         Ok(Box::new(SimSnapshotSink::new(self.storage.clone(), self.handle_id, manifest)))
     }
 
-    fn create_detached_tables(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
+    fn create_detached_tables(
+        &self,
+        content: InitialTableContent<'_>,
+    ) -> Result<Box<dyn DetachedTables>, StorageFault> {
         let state = self.lock_for_write()?;
         let (rows, corruption) = match content {
-            DetachedContent::Empty => (KvRows::new(), None),
-            DetachedContent::Current => (state.visible_rows.clone(), state.corruption.clone()),
-            DetachedContent::Checkpoint(source) => {
+            InitialTableContent::Empty => (KvRows::new(), None),
+            InitialTableContent::CurrentStoreRows => (state.visible_rows.clone(), state.corruption.clone()),
+            InitialTableContent::Checkpoint(source) => {
                 // Release the lock first, because a failed read writes the node's integrity record.
                 drop(state);
                 let content = source.read(CONTENT_FILE, 0, usize::MAX)?;
@@ -365,8 +368,8 @@ impl KvStore for SimKvStore {
                 let state = lock_if_alive(&medium, handle_id)?;
                 let newest = state.snapshots.back().filter(|newest| !newest.is_discarded());
                 let found = match kind {
-                    DataKind::Snapshot => newest.and_then(|it| it.corruption().inspect(|_| it.discard())),
-                    DataKind::Tables | DataKind::Log => state.corruption.clone(),
+                    StoredDataKind::Snapshot => newest.and_then(|it| it.corruption().inspect(|_| it.discard())),
+                    StoredDataKind::Tables | StoredDataKind::Log => state.corruption.clone(),
                 };
                 found.map_or(Ok(ScrubStep::final_step(SCRUB_ITEM_BYTES)), |corruption| {
                     Err(corruption.to_storage_fault(&medium.name))
@@ -379,7 +382,7 @@ impl KvStore for SimKvStore {
                 verify_next_chunk: Box::new(step),
             }
         };
-        Ok([DataKind::Tables, DataKind::Snapshot].map(item).into())
+        Ok([StoredDataKind::Tables, StoredDataKind::Snapshot].map(item).into())
     }
 
     fn read_cache_file(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
@@ -432,20 +435,20 @@ impl DetachedTables for SimDetachedTables {
     }
 
     fn write(&self, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
-        self.prepare()?;
+        self.prepare_install()?;
         let mut batch = KvBatch::default();
         emit(&mut batch);
         apply_batch(&mut self.rows.lock(), &batch);
         Ok(())
     }
 
-    fn prepare(&self) -> Result<(), StorageFault> {
+    fn prepare_install(&self) -> Result<(), StorageFault> {
         self.storage.conditions.check_write(&self.storage.name)?;
         lock_if_alive(&self.storage, self.store_handle_id).map(drop)
     }
 
-    fn install(self: Box<Self>) -> Result<(), StorageFault> {
-        self.prepare()?;
+    fn install_into_store(self: Box<Self>) -> Result<(), StorageFault> {
+        self.prepare_install()?;
         let (mut state, rows) = (self.storage.state(), std::mem::take(&mut *self.rows.lock()));
         state.replace(rows, self.corruption.clone());
         Ok(())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use seams::BoxFuture;
 use seams::sync::Mutex;
-use storage::{DataKind, LogBatch, LogEngine, LogMetrics, LogOp, MetaKey, ScrubItem, ScrubStep, StorageFault};
+use storage::{LogBatch, LogEngine, LogMetrics, LogOp, MetaKey, ScrubItem, ScrubStep, StorageFault, StoredDataKind};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -72,7 +72,11 @@ impl LogContent {
                 LogOp::Put { index, .. } => {
                     if !bounds.map_or(*index >= index_min, |(_, last)| *index == last + 1) {
                         let (begin, end) = bounds.map_or((index_min, index_min), |(first, last)| (first, last + 1));
-                        return Err(StorageFault::OutOfOrder { index: *index, first_index: begin, end_index: end });
+                        return Err(StorageFault::NonContiguousLogIndex {
+                            index: *index,
+                            first_index: begin,
+                            end_index: end,
+                        });
                     }
                     bounds = Some((bounds.map_or(*index, |(first, _)| first), *index));
                 }
@@ -176,7 +180,7 @@ impl SimLogStorage {
             if position < survived || (position == survived && self.survives_torn_write(&queued.batch)) {
                 state.make_durable(&queued.batch);
             } else if self.has_bug(EnvironmentBug::CommittedAheadOfLog) {
-                state.durable_content.apply_meta(&queued.batch, MetaKey::Committed);
+                state.durable_content.apply_meta(&queued.batch, MetaKey::LastCommittedEntry);
             }
         }
         if self.has_bug(EnvironmentBug::VoteNotDurable) {
@@ -298,7 +302,7 @@ impl SimLogEngine {
         let state = self.storage.state();
         let failed = self.storage.conditions.is_dead() && !self.storage.has_bug(EnvironmentBug::SyncErrorSwallowed);
         let dead = state.current_handle_id != self.handle_id || failed;
-        if dead { Err(StorageFault::Stopped) } else { Ok(state) }
+        if dead { Err(StorageFault::EngineClosed) } else { Ok(state) }
     }
 
     fn enqueue(&self, batch: LogBatch) -> Result<oneshot::Receiver<Result<(), StorageFault>>, StorageFault> {
@@ -333,7 +337,7 @@ impl LogEngine for SimLogEngine {
             if early {
                 return Ok(());
             }
-            durable.await.unwrap_or(Err(StorageFault::Stopped))
+            durable.await.unwrap_or(Err(StorageFault::EngineClosed))
         })
     }
 
@@ -375,7 +379,7 @@ impl LogEngine for SimLogEngine {
         let log = Self { storage: self.storage.clone(), handle_id: self.handle_id };
         let step = move || log.read(0..u64::MAX, usize::MAX).map(|_| ScrubStep::final_step(SCRUB_ITEM_BYTES));
         vec![ScrubItem {
-            kind: DataKind::Log,
+            kind: StoredDataKind::Log,
             name: "Log".to_owned(),
             size_bytes: SCRUB_ITEM_BYTES,
             verify_next_chunk: Box::new(step),

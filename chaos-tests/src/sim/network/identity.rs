@@ -55,7 +55,7 @@ pub(super) fn describe_if_forbidden(call: &SimCall, receiver: Option<&NodeIdenti
     let ((sender, target_node), receiver) = (call.caller_and_target.as_ref()?, receiver?);
     // Allow the handshake and the query for governors from any sender, because they are public. These requests have no
     // envelope, and their responses identify the ledger.
-    if call.method == Method::Status && (call.body.is_empty() || call.body == node::GOVERNED_QUERY) {
+    if call.method == Method::Status && (call.body.is_empty() || call.body == node::GOVERNANCE_QUERY_MESSAGE) {
         return None;
     }
     let reason = if sender.cluster_id != receiver.cluster_id {

@@ -98,7 +98,9 @@ impl ShapedFlow<'_> {
             }
             sleep_until(sent).await;
             if flow.class != TrafficClass::Control && flow.direction == FlowDirection::Requests {
-                self.network.link_activity(flow.opener).record(u64::try_from(piece).unwrap_or_default());
+                self.network
+                    .link_activity(flow.opener)
+                    .record_transferred_bytes(u64::try_from(piece).unwrap_or_default());
             }
             bytes -= piece;
         }

@@ -30,7 +30,7 @@ impl Operator {
         let source = self.random_node()?;
         let old_incarnation = self.cluster.replica(source)?.1.peers().incarnation()?;
         let (disk, log, state) = self.cluster.copy_state(source).await?;
-        state.registry()?;
+        state.disk_registry()?;
         let used = state.configuration().nodes;
         let (foreign_id, id) = ((1..).find(|foreign_id| !used.contains_key(foreign_id))?, self.random_node()?);
         let mut replica = self.foreign_replica_options(foreign_id, self.cluster.address(id));
@@ -44,7 +44,7 @@ impl Operator {
         .await
         .ok()?;
         self.world.count_checks(Property::Identity, 1);
-        if state.registry()?.incarnation == old_incarnation {
+        if state.disk_registry()?.incarnation == old_incarnation {
             self.world.record_violation(Property::Identity, "a restored cluster cannot be told from the old one");
         }
         self.cluster.nodes().contains(&id).then_some(())?;
@@ -72,7 +72,7 @@ impl Operator {
         // cannot otherwise be reliably distinguished.
         let nodes = self.cluster.nodes();
         let has_registry =
-            |id: &NodeId| self.cluster.replica(*id).is_some_and(|(_, it)| it.state().registry().is_some());
+            |id: &NodeId| self.cluster.replica(*id).is_some_and(|(_, it)| it.state().disk_registry().is_some());
         let mut identity = self.cluster.identity();
         let cluster = self.rng.next_u64();
         if self.rng.chance(300) || !nodes.iter().all(has_registry) || !self.cluster.foreign_nodes().is_empty() {
@@ -93,7 +93,8 @@ impl Operator {
         let (first, before) =
             (foreign_nodes.start(first).await?.ok()?, foreign_nodes.start(second.clone()).await?.ok()?);
         self.world.count_fault("a second ledger");
-        let is_formed = form_cluster(&first, members).await.is_some() && before.replica.state().registry().is_some();
+        let is_formed =
+            form_cluster(&first, members).await.is_some() && before.replica.state().disk_registry().is_some();
         // Wait until the incarnation and the node keys are durable. Without them, the restarted node could not
         // distinguish its cluster from another with the same name.
         sleep(SYNC_WAIT).await;
@@ -114,7 +115,7 @@ impl Operator {
     pub(super) fn foreign_replica_options(&self, foreign_id: NodeId, address: Address) -> ReplicaOptions {
         let mut options = self.replica_options_at(1, address);
         options.sequencer.id = foreign_id;
-        options.key = SigningKey::from_seed(self.rng.key_seed());
+        options.signing_key = SigningKey::from_seed(self.rng.key_seed());
         options.peers.configured_members.clear();
         options.accepted_state_hash = None;
         options

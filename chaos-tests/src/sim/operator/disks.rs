@@ -39,15 +39,15 @@ impl DiskCopy {
             let status = member.sequencer().status();
             let matched =
                 status.match_index_by_node.get(&id).copied().flatten().min(status.last_committed.map(|it| it.index));
-            disk_record(member, id)
-                .is_some_and(|record| record.latest_start.number > start_number || record.log_end > log_end)
-                || (status.role == RaftRole::Leader && matched >= Some(log_end))
+            disk_record(member, id).is_some_and(|record| {
+                record.latest_start.start_count > start_number || record.acknowledged_log_end_index > log_end
+            }) || (status.role == RaftRole::Leader && matched >= Some(log_end))
         }
     }
 }
 
 fn disk_record(member: &Replica, id: NodeId) -> Option<DiskRecord> {
-    member.state().registry()?.disks_by_node.get(&id).copied()
+    member.state().disk_registry()?.disks_by_node.get(&id).copied()
 }
 
 impl Operator {
@@ -62,7 +62,7 @@ impl Operator {
             replica.peers.configured_members.clear();
         }
         if self.rng.chance(500) {
-            replica.key = SigningKey::from_seed(self.rng.key_seed());
+            replica.signing_key = SigningKey::from_seed(self.rng.key_seed());
         }
         let is_new = self.rng.chance(400);
         replica.sequencer.id = if is_new { UNUSED_NODE_ID } else { id };
@@ -121,9 +121,10 @@ impl Operator {
     fn copy_member_disk(&self) -> Option<DiskCopy> {
         let id = self.random_node()?;
         let (_, member) = self.cluster.replica(id)?;
-        let start_number = disk_record(&member, id).filter(|_| member.peers().is_registered())?.latest_start.number;
+        let start_number =
+            disk_record(&member, id).filter(|_| member.peers().is_process_start_registered())?.latest_start.start_count;
         let disk = self.cluster.disk(id).copy(&format!("copy-{id}"));
-        let applied = member.sequencer().watch_applied().borrow().map_or(0, |index| index + 1);
+        let applied = member.sequencer().watch_applied_index().borrow().map_or(0, |index| index + 1);
         Some(DiskCopy { id, log_end_index: disk.log_end_index().max(applied), disk, start_number })
     }
 
@@ -153,7 +154,7 @@ impl Operator {
         let foreign_node = self.cluster.foreign_nodes().start(options.clone()).await?.ok()?;
         let reason = self.run_foreign_node(&foreign_node).await;
         self.world.count_checks(Property::Identity, 1);
-        if foreign_node.replica.peers().is_registered() {
+        if foreign_node.replica.peers().is_process_start_registered() {
             self.world.record_violation(
                 Property::Identity,
                 format!("a copy of the disk of node {id} is registered as the member"),

@@ -37,7 +37,7 @@ impl Operator {
         let is_known = |(_, member): &(u64, Replica)| {
             let members = member.sequencer().status().members;
             let has_current_address = |id: &u64| members.address(*id) == Some(&self.cluster.address(*id));
-            member.peers().is_registered() && self.cluster.nodes().iter().all(has_current_address)
+            member.peers().is_process_start_registered() && self.cluster.nodes().iter().all(has_current_address)
         };
         self.world.count_checks(Property::Identity, self.cluster.nodes().len());
         if !eventually(|| self.cluster.replicas().iter().all(is_known)).await {
@@ -60,7 +60,7 @@ impl Operator {
             let others = members.voters.keys().filter(|voter| **voter != id);
             let state = foreign_node.replica.state();
             let can_confirm = |voter: &&NodeId| {
-                let is_recognised = state.registry().is_some() || state.configuration().nodes.contains_key(voter);
+                let is_recognised = state.disk_registry().is_some() || state.configuration().nodes.contains_key(voter);
                 is_recognised && self.cluster.nodes().contains(voter)
             };
             let has_majority = others.clone().filter(can_confirm).count() * 2 > others.count();
@@ -82,7 +82,7 @@ impl Operator {
     async fn diverge_replica(&self) -> Option<()> {
         let id = self.random_node()?;
         let (_, member) = self.cluster.replica(id)?;
-        member.state().registry()?;
+        member.state().disk_registry()?;
         // Wait until the nodes have finished comparing their current heads.
         sleep(Duration::from_secs(1)).await;
         let change = match self.cluster.governors() {
@@ -91,7 +91,7 @@ impl Operator {
         };
         let entry = LogEntry { log_time: member.state().head().log_time, payload: LogPayload::Configure(change) };
         self.cluster.mark_diverged(id);
-        member.state().apply(&Serial, 0, Some(&entry.encode()), member.state().position()?).ok()?;
+        member.state().apply(&Serial, 0, Some(&entry.encode()), member.state().applied_raft_position()?).ok()?;
         self.world.count_checks(Property::EqualReplicas, 1);
         if !eventually(|| self.cluster.replica(id).is_none()).await {
             self.world.record_violation(

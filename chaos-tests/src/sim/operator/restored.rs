@@ -78,7 +78,7 @@ impl Operator {
     pub(super) async fn approve_restore(&self, foreign_node: &ForeignNode) -> Option<Api> {
         let state = foreign_node.replica.state();
         let (restored, settings) = (state.head(), state.governed_settings()?);
-        let incarnation = *state.registry()?.incarnation.as_bytes();
+        let incarnation = *state.disk_registry()?.incarnation.as_bytes();
         let api = self.start_api(foreign_node).await?;
         let approved = Box::pin(self.submit_early_then_approve(foreign_node, &api)).await;
         let mut model = GovernanceModel::starting_at(restored, settings);

@@ -65,7 +65,7 @@ impl Attacker {
         let certificates = certifiers.iter().map(|key| passing_statement(digest, head.epoch).certify(key)).collect();
         let log_time = head.log_time.max(LogTime::from_unix_millis(NodeClock::exact(&self.world).unix_millis()));
         let entry = LogEntry { log_time, payload: LogPayload::Bundle(CertifiedBundle { bundle, certificates }) };
-        state.apply(&Serial, 0, Some(&entry.encode()), state.position()?).ok()?;
+        state.apply(&Serial, 0, Some(&entry.encode()), state.applied_raft_position()?).ok()?;
         state.transaction(&forged.id()).ok()?.map(|_| forged.id())
     }
 

@@ -7,7 +7,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use client::settle::{Error, ErrorKind, Settlement};
 use client::{Account as Wallet, Client, Key, Signer};
-use desk_engine::{DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, StrategyChoice, UnrestrictedCaller};
+use desk_engine::{
+    ContentionStrategySettings, DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, UnrestrictedCaller,
+};
 use futures::future::{join, try_join_all};
 use ledger::Quantity;
 use serde_json::json;
@@ -80,9 +82,12 @@ impl<'a> Writers<'a> {
         let options = EngineOptions {
             disk: Arc::new(MemoryDisk::with_delays(Arc::new(firm.rng.fork()))),
             data_dir: "/desk".into(),
-            keys: Arc::new(DeskKeys(firm.keys.clone())),
-            address_book: "/desk/address-book.toml".into(),
-            strategies: StrategyChoice { default_strategy: "shards:2:20".parse()?, by_asset: Vec::new() },
+            key_service: Arc::new(DeskKeys(firm.keys.clone())),
+            address_book_path: "/desk/address-book.toml".into(),
+            contention_strategies: ContentionStrategySettings {
+                default_strategy: "shards:2:20".parse()?,
+                asset_overrides: Vec::new(),
+            },
             rebuild_journal: false,
         };
         let desk = Engine::open(connect()?, options)?;

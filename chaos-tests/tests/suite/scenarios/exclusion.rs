@@ -160,7 +160,7 @@ async fn a_node_rejoins_with_its_original_disk_after_running_on_a_stale_copy(see
         sleep(SECOND).await;
     }
     scenario.fixture.network.heal();
-    let is_registered = || cluster.replica(id).is_some_and(|(_, it)| it.peers().is_registered());
+    let is_registered = || cluster.replica(id).is_some_and(|(_, it)| it.peers().is_process_start_registered());
     scenario.require_eventually("the original is not registered", is_registered).await?;
     scenario.await_convergence(&scenario.leader_and_followers).await
 }

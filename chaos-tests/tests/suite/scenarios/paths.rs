@@ -162,7 +162,9 @@ impl Scenario {
         let replicas = self.cluster.replicas();
         replicas
             .iter()
-            .map(|(_, it)| it.connectivity().relayed_call_count() + it.validator_pool().metrics().standby_bundle_count)
+            .map(|(_, it)| {
+                it.connectivity().relayed_call_count() + it.validator_pool().metrics().standby_certified_bundle_count
+            })
             .sum()
     }
 }

@@ -35,7 +35,7 @@ scenarios! {
 
 async fn only_current_keys_spend_read_and_change_a_policy(seed: u64) -> ScenarioResult {
     let scenario = Scenario::begin(seed, |options| {
-        options.flush_size.entry_count = 4;
+        options.flush_size.log_entry_count = 4;
         options.provers.push(ProverKey { key: SigningKey::from_seed([7; 32]), behaviour: ProverBehaviour::Honest });
     })
     .await;

@@ -142,7 +142,7 @@ impl ApiNode {
     }
 
     async fn allows_read(&self, holder: KeyHolder) -> bool {
-        let (registry, signer) = (self.1.replica().unwrap().state().registry(), key(holder.key_seed));
+        let (registry, signer) = (self.1.replica().unwrap().state().disk_registry(), key(holder.key_seed));
         let incarnation = registry.map(|it| *it.incarnation.as_bytes()).unwrap_or_default();
         let content = UnsignedPass::new(holder.cluster, incarnation, key(holder.party_seed).party(), self.expiry());
         let credential = holder.policy.map_or(canonical_bytes(&content.sign(&signer)), |id| {

@@ -108,7 +108,7 @@ async fn start_prover(scenario: &Scenario, number: u8, directory: &Path) -> (Tas
     let mut options = AttesterOptions::new(scenario.cluster.identity().cluster, key(number), directory.to_owned());
     options.previous_key = (number == NEW_KEY_SEED).then(|| key(OLD_KEY_SEED).party());
     let dependencies = AttesterDependencies {
-        nodes: nodes(scenario, number == OLD_KEY_SEED),
+        named_node_clients: nodes(scenario, number == OLD_KEY_SEED),
         clock: Arc::new(NodeClock::exact(world)),
         entropy: Arc::new(world.fork()),
         checks_synchronously: true,

@@ -14,16 +14,16 @@ use ledger::merkle::empty_root;
 use seams::saturating;
 
 use super::ArchivedTransaction;
-use crate::index::{FrontiersBySize, IndexEntry, IndexSegment, KeyPage, SearchKey, frontiers_path};
+use crate::index::{FrontiersByTreeSize, IndexEntry, IndexSegment, SearchKey, SearchKeyHashPage, frontiers_path};
 use crate::log::{self, LogObject, batches_in_objects, contiguous_objects_after};
 use crate::{Repository, RepositoryFault};
 
 /// The read-ahead limits for downloading consecutive log objects together: a number of objects, and a total size in
 /// bytes.
-const READ_AHEAD_LIMITS: (usize, u64) = (32, 4 << 20);
+const READ_AHEAD_OBJECTS_AND_BYTES_MAX: (usize, u64) = (32, 4 << 20);
 /// The capacity of the log object cache: a number of objects, and a total size in bytes. The cache helps audits, which
 /// read each object twice in quick succession, for its batches and then for its attestations.
-const OBJECT_CACHE_LIMITS: (usize, usize) = (128, 32 << 20);
+const CACHED_OBJECTS_AND_BYTES_MAX: (usize, usize) = (128, 32 << 20);
 const CACHED_MANIFESTS_MAX: usize = 4;
 
 /// A range of consecutive batches in the archive, covered either by one segment of the index or by one log object that
@@ -48,9 +48,9 @@ pub(super) struct LogCatalog {
     repository: Repository,
     /// The batch ranges of the log objects found by listing the storage. This is `Some` only if the index may still
     /// refer to deleted objects.
-    existing_objects: Option<Vec<(u64, u64)>>,
+    existing_object_batch_ranges: Option<Vec<(u64, u64)>>,
     extents: Vec<LogExtent>,
-    unindexed_entries: BTreeMap<(u64, u64), Arc<[IndexEntry]>>,
+    unindexed_entries_by_batch_range: BTreeMap<(u64, u64), Arc<[IndexEntry]>>,
     manifest_cache: VecDeque<(IndexSegment, Arc<[IndexEntry]>)>,
     object_cache: VecDeque<((u64, u64), Arc<LogObject>, usize)>,
 }
@@ -66,16 +66,16 @@ impl LogCatalog {
         let (extents, unindexed, manifests, objects) = Default::default();
         Self {
             repository,
-            existing_objects: listing,
+            existing_object_batch_ranges: listing,
             extents,
-            unindexed_entries: unindexed,
+            unindexed_entries_by_batch_range: unindexed,
             manifest_cache: manifests,
             object_cache: objects,
         }
     }
 
     fn object_exists(&self, entry: &IndexEntry) -> bool {
-        self.existing_objects.as_ref().is_none_or(|log| log.binary_search(&entry.batch_range).is_ok())
+        self.existing_object_batch_ranges.as_ref().is_none_or(|log| log.binary_search(&entry.batch_range).is_ok())
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -89,7 +89,7 @@ impl LogCatalog {
             segments.iter().map(|segment| segment.first_batch..=segment.last_batch).collect();
         let mut extents: Vec<_> = segments.into_iter().map(LogExtent::Indexed).collect();
         for unindexed_range in Vec::from_iter(BatchSet::from(1..=u64::MAX).difference(&indexed_batches).ranges()) {
-            let log = self.repository.list_log_within(unindexed_range).await?;
+            let log = self.repository.list_log_objects_starting_in(unindexed_range).await?;
             for contiguous in batches_in_objects(&log).ranges() {
                 extents.extend(
                     contiguous_objects_after(&log, contiguous.start() - 1).into_iter().map(LogExtent::Unindexed),
@@ -97,7 +97,7 @@ impl LogCatalog {
             }
         }
         extents.sort_unstable_by_key(|extent| extent.batch_range().1);
-        self.unindexed_entries.retain(|(first, _), _| !indexed_batches.contains(*first));
+        self.unindexed_entries_by_batch_range.retain(|(first, _), _| !indexed_batches.contains(*first));
         self.extents = extents;
         Ok(())
     }
@@ -117,25 +117,25 @@ impl LogCatalog {
             // after all its log objects have expired.
             let first_retained = self
                 .repository
-                .list_log_within(1..=oldest.last_batch)
+                .list_log_objects_starting_in(1..=oldest.last_batch)
                 .await?
                 .first()
                 .map_or(oldest.last_batch + 1, |(first, _)| *first);
             batches = batches.intersection(&(first_retained..=u64::MAX).into());
         }
         Ok(ArchiveContents {
-            last_attestation: newest.map_or(0, |entry| entry.last_attestation_number),
+            last_attestation_number: newest.map_or(0, |entry| entry.last_attestation_number),
             incarnation: self.repository.recorded_identity().await?.unwrap_or_default().incarnation,
             restores: self.repository.restores().await?,
             batches,
         })
     }
 
-    pub(super) async fn batches(&mut self, first: u64) -> Result<Vec<BatchRecord>, RepositoryFault> {
+    pub(super) async fn read_batches_from(&mut self, first: u64) -> Result<Vec<BatchRecord>, RepositoryFault> {
         let (mut needed, mut bytes) = (Vec::new(), 0);
         let mut next = first;
-        while needed.len() < READ_AHEAD_LIMITS.0
-            && bytes < READ_AHEAD_LIMITS.1
+        while needed.len() < READ_AHEAD_OBJECTS_AND_BYTES_MAX.0
+            && bytes < READ_AHEAD_OBJECTS_AND_BYTES_MAX.1
             && let Some(entry) = self.entry_for_batch(next).await?
         {
             needed.push(entry.batch_range);
@@ -181,7 +181,7 @@ impl LogCatalog {
 
     /// Returns all attestations in the log objects that contain batches `first` to `last`, including attestations of
     /// other batches.
-    pub(super) async fn stored_attestations(
+    pub(super) async fn attestations_stored_with_batches(
         &mut self,
         first: u64,
         last: u64,
@@ -196,10 +196,13 @@ impl LogCatalog {
         Ok(found)
     }
 
-    pub(super) async fn find(&mut self, key: SearchKey) -> Result<Vec<ArchivedTransaction>, RepositoryFault> {
+    pub(super) async fn find_transactions(
+        &mut self,
+        key: SearchKey,
+    ) -> Result<Vec<ArchivedTransaction>, RepositoryFault> {
         let (hash, mut found) = (key.hash(), BTreeMap::new());
         for extent in self.extents.clone() {
-            for range in self.candidate_objects(extent, hash).await? {
+            for range in self.batch_ranges_for_key_hash(extent, hash).await? {
                 let corrupt = || RepositoryFault::ObjectCorrupt(log::log_object_path(range));
                 for record in &self.load_object(range).await?.batches {
                     let keys = SearchKey::keys_in_batch(record).map_err(|_malformed| corrupt())?;
@@ -214,10 +217,14 @@ impl LogCatalog {
     }
 
     /// Returns the log objects that may contain a search key with this hash.
-    async fn candidate_objects(&mut self, extent: LogExtent, hash: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+    async fn batch_ranges_for_key_hash(
+        &mut self,
+        extent: LogExtent,
+        hash: u64,
+    ) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         let LogExtent::Indexed(segment) = extent else { return Ok(vec![extent.batch_range()]) };
         let Some(page) = segment.page_for_hash(hash) else { return Ok(Vec::new()) };
-        let mut keys: KeyPage = self.repository.get_decoded(&segment.page_path(page)).await?;
+        let mut keys: SearchKeyHashPage = self.repository.get_decoded(&segment.page_path(page)).await?;
         keys.retain(|(other, _)| *other == hash);
         let entries = if keys.is_empty() { Arc::default() } else { self.index_entries(extent).await? };
         Ok(keys.into_iter().filter_map(|(_, at)| Some(entries.get(usize::try_from(at).ok()?)?.batch_range)).collect())
@@ -231,15 +238,16 @@ impl LogCatalog {
         // Process the newest Merkle subtrees first. The frontiers loaded for them also contain the hashes of older
         // subtrees, whose batches may already be deleted.
         let mut sorted_subtrees = Vec::from_iter(&requested);
-        sorted_subtrees.sort_unstable_by_key(|subtree| std::cmp::Reverse(subtree.leaves().map(|leaves| leaves.end)));
+        sorted_subtrees
+            .sort_unstable_by_key(|subtree| std::cmp::Reverse(subtree.leaf_range().map(|leaves| leaves.end)));
         for subtree in sorted_subtrees {
-            let Some(leaves) = subtree.leaves().filter(|_| !hashes.contains_key(subtree)) else { continue };
+            let Some(leaves) = subtree.leaf_range().filter(|_| !hashes.contains_key(subtree)) else { continue };
             // Try to take the subtree's hash from a stored Merkle frontier, which avoids rehashing the leaves. This
             // works if a log object starts right after the subtree's last leaf.
-            if let Some(IndexEntry { frontiers_file_id: Some(tree), .. }) =
+            if let Some(IndexEntry { merkle_frontiers_file_id: Some(tree), .. }) =
                 self.first_entry_reaching_tree_size(leaves.end + 1).await?
                 && let Some(mut frontier) =
-                    self.repository.get_decoded::<FrontiersBySize>(&frontiers_path(tree)).await?.remove(&leaves.end)
+                    self.repository.get_decoded::<FrontiersByTreeSize>(&frontiers_path(tree)).await?.remove(&leaves.end)
             {
                 assembly::extend_frontier(&mut frontier, std::iter::empty(), |peak, hash| {
                     hashes.extend(requested.contains(&peak).then_some((peak, hash)))
@@ -252,10 +260,10 @@ impl LogCatalog {
             let Some(start) = entries.front() else { continue };
             // If no Merkle frontier is stored, use placeholder hashes for the earlier leaves. Only subtrees that
             // contain no placeholder are then returned.
-            let (frontier, known_from) = match start.frontiers_file_id {
+            let (frontier, known_from) = match start.merkle_frontiers_file_id {
                 Some(tree) => (
                     self.repository
-                        .get_decoded::<FrontiersBySize>(&frontiers_path(tree))
+                        .get_decoded::<FrontiersByTreeSize>(&frontiers_path(tree))
                         .await?
                         .remove(&start.tree_size_before),
                     0,
@@ -271,7 +279,8 @@ impl LogCatalog {
                 let object = self.load_object(entry.batch_range).await?;
                 let overlap = saturating::to_usize(frontier.size().saturating_sub(entry.tree_size_before));
                 assembly::extend_frontier(&mut frontier, object.merkle_leaves().skip(overlap), |subtree, hash| {
-                    if requested.contains(&subtree) && subtree.leaves().is_some_and(|leaves| leaves.start >= known_from)
+                    if requested.contains(&subtree)
+                        && subtree.leaf_range().is_some_and(|leaves| leaves.start >= known_from)
                     {
                         hashes.insert(subtree, hash);
                     }
@@ -289,8 +298,10 @@ impl LogCatalog {
     ) -> Result<VecDeque<IndexEntry>, RepositoryFault> {
         let (mut entries, mut next) = (VecDeque::new(), self.first_entry_reaching_tree_size(leaves.end).await?);
         while let Some(entry) = next {
-            let (is_start, previous) =
-                (entry.frontiers_file_id.is_some() || entry.tree_size_before <= leaves.start, entry.batch_range.0 - 1);
+            let (is_start, previous) = (
+                entry.merkle_frontiers_file_id.is_some() || entry.tree_size_before <= leaves.start,
+                entry.batch_range.0 - 1,
+            );
             entries.push_front(entry);
             if is_start {
                 return Ok(entries);
@@ -326,11 +337,11 @@ impl LogCatalog {
     async fn index_entries(&mut self, extent: LogExtent) -> Result<Arc<[IndexEntry]>, RepositoryFault> {
         let LogExtent::Indexed(segment) = extent else {
             let range = extent.batch_range();
-            if !self.unindexed_entries.contains_key(&range) {
+            if !self.unindexed_entries_by_batch_range.contains_key(&range) {
                 let entry = IndexEntry::from_object(range, &*self.load_object(range).await?);
-                self.unindexed_entries.insert(range, [entry].into());
+                self.unindexed_entries_by_batch_range.insert(range, [entry].into());
             }
-            return Ok(Arc::clone(&self.unindexed_entries[&range]));
+            return Ok(Arc::clone(&self.unindexed_entries_by_batch_range[&range]));
         };
         if let Some((_, entries)) = self.manifest_cache.iter().find(|(cached, _)| *cached == segment) {
             return Ok(Arc::clone(entries));
@@ -363,8 +374,8 @@ impl LogCatalog {
                 ));
             }
         }
-        self.object_cache.truncate(OBJECT_CACHE_LIMITS.0);
-        while self.object_cache.iter().map(|(.., bytes)| bytes).sum::<usize>() > OBJECT_CACHE_LIMITS.1 {
+        self.object_cache.truncate(CACHED_OBJECTS_AND_BYTES_MAX.0);
+        while self.object_cache.iter().map(|(.., bytes)| bytes).sum::<usize>() > CACHED_OBJECTS_AND_BYTES_MAX.1 {
             self.object_cache.pop_back();
         }
         Ok(loaded_objects)

@@ -45,8 +45,8 @@ impl ArchiveReader {
     ///
     /// # Errors
     /// If the storage fails, or a needed object is corrupt.
-    pub async fn find(&self, key: &SearchKey) -> Result<Vec<ArchivedTransaction>, Problem> {
-        self.read_with_refresh(|catalog| catalog.find(key.clone()).boxed()).await
+    pub async fn find_transactions(&self, key: &SearchKey) -> Result<Vec<ArchivedTransaction>, Problem> {
+        self.read_with_refresh(|catalog| catalog.find_transactions(key.clone()).boxed()).await
     }
 
     /// Returns the newest signed head stored in the archive, if any.
@@ -76,7 +76,7 @@ impl ArchiveReader {
             );
             Problem::new(ProblemKind::DoubtfulAnswer, message)
         })?;
-        let mut candidates = self.attestations(batch, batch).await?;
+        let mut candidates = self.read_attestations(batch, batch).await?;
         if let Some(nodes) = nodes {
             // Also fetch attestations from the nodes, because a new attestation reaches the archive only together with
             // the next batch.

@@ -120,7 +120,7 @@ impl Fixture {
     }
 
     async fn update_index(&self) {
-        let log = self.repository.list_log().await.unwrap();
+        let log = self.repository.list_log_objects().await.unwrap();
         self.repository.remove_stale_segments(&log).await.unwrap();
         self.repository.update_index(&log, &async |size| assembly::frontier(size, &self.subtrees)).await.unwrap();
     }
@@ -136,7 +136,7 @@ impl Fixture {
         let signed = SignedHead { head: records[records.len() - 1].head, signatures: Vec::new() };
         let mut read = Vec::new();
         while let Some(next) = records.get(read.len()) {
-            let more = reader.batches(next.head.batch).await.unwrap();
+            let more = reader.read_batches_from(next.head.batch).await.unwrap();
             assert!(!more.is_empty(), "batch {}", next.head.batch);
             read.extend(more);
         }
@@ -144,7 +144,7 @@ impl Fixture {
         for outcome in records.iter().flat_map(|record| &record.records) {
             for key in [SearchKey::Transaction(outcome.transaction), SearchKey::Reference(reference(outcome.sequence))]
             {
-                let found = reader.find(&key).await.unwrap();
+                let found = reader.find_transactions(&key).await.unwrap();
                 assert_eq!(found.len(), 1, "{key:?}");
                 assert_eq!(reader.prove(&found[0], &signed, None).await.unwrap().receipt.record, *outcome);
             }
@@ -167,7 +167,11 @@ async fn the_log_stays_readable_across_index_merges_and_a_search_reads_few_objec
     fixture.assert_readable(&fixture.reader(), 1..=BATCH_COUNT).await;
     for (sequence, expected) in [(7, 1), (1_000, 0)] {
         fixture.store.1.lock().clear();
-        let found = fixture.reader().find(&SearchKey::Reference(reference(Sequence::new(sequence)))).await.unwrap();
+        let found = fixture
+            .reader()
+            .find_transactions(&SearchKey::Reference(reference(Sequence::new(sequence))))
+            .await
+            .unwrap();
         let read = fixture.store.1.lock().clone();
         assert!(found.len() == expected && read.len() <= 8, "{read:?}");
     }
@@ -186,14 +190,17 @@ async fn the_index_handles_gaps_overlaps_replaced_objects_and_expiry() {
         fixture.reader().contents().await.unwrap().batches,
         [20..=49, 70..=BATCH_COUNT].into_iter().collect()
     );
-    assert_eq!(fixture.reader().batches(50).await.unwrap(), []);
+    assert_eq!(fixture.reader().read_batches_from(50).await.unwrap(), []);
     fixture.assert_readable(&fixture.reader(), 20..=49).await;
     fixture.assert_readable(&fixture.reader(), 70..=BATCH_COUNT).await;
 
     fixture.repository.delete(vec![log_object_path((30, 31))]).await.unwrap();
-    assert!(fixture.reader().batches(30).await.unwrap_err().message.contains(&log_object_path((30, 31))));
-    let limited = ArchiveReader::with_listing(fixture.repository.clone(), fixture.repository.list_log().await.unwrap());
-    assert_eq!(limited.batches(20).await.unwrap(), fixture.records(20..=29));
+    assert!(fixture.reader().read_batches_from(30).await.unwrap_err().message.contains(&log_object_path((30, 31))));
+    let limited = ArchiveReader::with_existing_log_objects(
+        fixture.repository.clone(),
+        fixture.repository.list_log_objects().await.unwrap(),
+    );
+    assert_eq!(limited.read_batches_from(20).await.unwrap(), fixture.records(20..=29));
     for gap in [1..=19, 30..=31, 50..=69] {
         fixture.store_batches(gap, 1).await;
     }
@@ -203,7 +210,10 @@ async fn the_index_handles_gaps_overlaps_replaced_objects_and_expiry() {
     // Both the log's retention period and the oldest snapshot limit which batches expire.
     for (snapshot, time_ms, first) in [(100, 10, 10), (60, 100, 59)] {
         fixture.repository.expire_log(snapshot, Some(time_ms)).await.unwrap();
-        assert_eq!(batches_in_objects(&fixture.repository.list_log().await.unwrap()), (first..=BATCH_COUNT).into());
+        assert_eq!(
+            batches_in_objects(&fixture.repository.list_log_objects().await.unwrap()),
+            (first..=BATCH_COUNT).into()
+        );
     }
     fixture.update_index().await;
     assert_eq!(fixture.reader().contents().await.unwrap().batches, (59..=BATCH_COUNT).into());

@@ -6,14 +6,14 @@ use ledger::coverage::BatchSet;
 use ledger::identifier::canonical_bytes;
 use ledger::merkle::MerkleFrontier;
 
-use super::{FrontiersBySize, IndexEntry, IndexSegment, KeyPage, SearchKey, frontiers_path};
+use super::{FrontiersByTreeSize, IndexEntry, IndexSegment, SearchKey, SearchKeyHashPage, frontiers_path};
 use crate::log::{self, batches_in_objects, contiguous_objects_after};
 
 use crate::{Repository, RepositoryFault};
 
 /// The number of log objects in a new index segment, and the number of segments that one merge combines. Tests use a
 /// small value.
-const FAN_IN: usize = if cfg!(test) { 3 } else { 16 };
+const SEGMENT_FAN_IN: usize = if cfg!(test) { 3 } else { 16 };
 /// The maximum number of times that index segments are merged. A fully merged segment covers 65,536 log objects (a week
 /// at the default interval), and has a 5 MB manifest.
 const MERGE_LEVEL_MAX: u64 = 3;
@@ -38,13 +38,13 @@ impl Repository {
             let (mut next, last) = pending.into_inner();
             let mut objects = contiguous_objects_after(log, next - 1);
             objects.truncate(objects.partition_point(|(_, end)| *end < last) + 1);
-            for objects in objects.chunks(FAN_IN) {
+            for objects in objects.chunks(SEGMENT_FAN_IN) {
                 let previous = segments.iter().find(|segment| segment.last_batch + 1 == next);
                 // Postpone an incomplete index segment only if it is at the end of the log and directly follows an
                 // existing segment. Any other segment is written now, because the nodes could prune the Merkle frontier
                 // that it starts from, and because readers would miss an unindexed object that overlaps a segment.
                 let can_wait = previous.is_some() && objects[0].0 == next && stored_batches.last() == Some(last);
-                if can_wait && objects.len() < FAN_IN {
+                if can_wait && objects.len() < SEGMENT_FAN_IN {
                     break;
                 }
                 let end = last.min(objects[objects.len() - 1].1);
@@ -55,9 +55,9 @@ impl Repository {
             }
         }
         segments.sort_unstable_by_key(|segment| segment.first_batch);
-        while let Some(start) = segments.windows(FAN_IN).position(can_merge) {
-            let merged_segment = self.merge_segments(&segments[start..start + FAN_IN]).await?;
-            for replaced in segments.splice(start..start + FAN_IN, [merged_segment]).collect::<Vec<_>>() {
+        while let Some(start) = segments.windows(SEGMENT_FAN_IN).position(can_merge) {
+            let merged_segment = self.merge_segments(&segments[start..start + SEGMENT_FAN_IN]).await?;
+            for replaced in segments.splice(start..start + SEGMENT_FAN_IN, [merged_segment]).collect::<Vec<_>>() {
                 // Ignore errors, because the storage may forbid deletion and readers skip replaced index segments
                 // anyway.
                 drop(self.delete_segment(&replaced).await);
@@ -81,7 +81,7 @@ impl Repository {
                 entry.batch_range.1 >= first_stored_batch && log.binary_search(&entry.batch_range).is_err()
             };
             if segment.last_batch < first_stored_batch || entries.is_empty() || entries.iter().any(is_missing) {
-                let trees: BTreeSet<_> = entries.iter().filter_map(|entry| entry.frontiers_file_id).collect();
+                let trees: BTreeSet<_> = entries.iter().filter_map(|entry| entry.merkle_frontiers_file_id).collect();
                 self.delete(trees.into_iter().map(frontiers_path).collect()).await?;
                 self.delete_segment(&segment).await?;
             }
@@ -101,8 +101,8 @@ impl Repository {
         previous: Option<&IndexSegment>,
         fetch_frontier: &impl AsyncFn(u64) -> Option<MerkleFrontier>,
     ) -> Result<IndexSegment, RepositoryFault> {
-        let mut frontier = RepositoryFault::skip_if_corrupt(self.frontier_after(previous).await)?.flatten();
-        let (mut entries, mut keys, mut frontiers) = (Vec::new(), KeyPage::new(), FrontiersBySize::new());
+        let mut frontier = RepositoryFault::skip_if_corrupt(self.frontier_after_segment(previous).await)?.flatten();
+        let (mut entries, mut keys, mut frontiers) = (Vec::new(), SearchKeyHashPage::new(), FrontiersByTreeSize::new());
         for (position, range) in (0..).zip(objects.iter().copied()) {
             let object = self.log_object(range).await?;
             let mut entry = IndexEntry::from_object(range, &object);
@@ -121,7 +121,7 @@ impl Repository {
                 object.merkle_leaves().for_each(|leaf| after.append(leaf));
                 if object.batches.last().is_some_and(|record| record.head.log_root == after.root()) {
                     frontiers.extend([(before.size(), before), (after.size(), after.clone())]);
-                    (entry.frontiers_file_id, frontier) = (Some(first), Some(after));
+                    (entry.merkle_frontiers_file_id, frontier) = (Some(first), Some(after));
                 }
             }
             entries.push(entry);
@@ -146,11 +146,14 @@ impl Repository {
         self.put(&segment.path(), canonical_bytes(&entries)).await.map(|()| segment)
     }
 
-    async fn frontier_after(&self, segment: Option<&IndexSegment>) -> Result<Option<MerkleFrontier>, RepositoryFault> {
+    async fn frontier_after_segment(
+        &self,
+        segment: Option<&IndexSegment>,
+    ) -> Result<Option<MerkleFrontier>, RepositoryFault> {
         let Some(segment) = segment else { return Ok(None) };
         let entries: Vec<IndexEntry> = self.get_decoded(&segment.path()).await?;
-        let Some(tree) = entries.last().and_then(|entry| entry.frontiers_file_id) else { return Ok(None) };
-        Ok(self.get_decoded::<FrontiersBySize>(&frontiers_path(tree)).await?.remove(&segment.tree_size_after))
+        let Some(tree) = entries.last().and_then(|entry| entry.merkle_frontiers_file_id) else { return Ok(None) };
+        Ok(self.get_decoded::<FrontiersByTreeSize>(&frontiers_path(tree)).await?.remove(&segment.tree_size_after))
     }
 
     /// Merges consecutive index segments into one, holding about one page of each input in memory.
@@ -173,12 +176,12 @@ impl Repository {
             entries.extend(self.get_decoded::<Vec<IndexEntry>>(&segment.path()).await?);
         }
         for page in 0..merged_segment.page_count() {
-            let mut keys = KeyPage::new();
+            let mut keys = SearchKeyHashPage::new();
             for (segment, offset, unread, buffer) in &mut inputs {
                 while buffer.back().is_none_or(|(hash, _)| merged_segment.page_for_hash(*hash) <= Some(page))
                     && let Some(next) = unread.next()
                 {
-                    let read: KeyPage = self.get_decoded(&segment.page_path(next)).await?;
+                    let read: SearchKeyHashPage = self.get_decoded(&segment.page_path(next)).await?;
                     buffer.extend(read.into_iter().map(|(hash, position)| (hash, position + *offset)));
                 }
                 keys.extend(take_page(buffer, &merged_segment, page));
@@ -198,6 +201,6 @@ fn can_merge(segments: &[IndexSegment]) -> bool {
         && segments.iter().map(|segment| segment.key_count).sum::<u64>() <= MERGED_KEYS_MAX
 }
 
-fn take_page(sorted: &mut VecDeque<(u64, u32)>, segment: &IndexSegment, page: u64) -> KeyPage {
+fn take_page(sorted: &mut VecDeque<(u64, u32)>, segment: &IndexSegment, page: u64) -> SearchKeyHashPage {
     sorted.drain(..sorted.partition_point(|(hash, _)| segment.page_for_hash(*hash) <= Some(page))).collect()
 }

@@ -23,7 +23,7 @@ const LEDGER_NAME: &str = "venue";
 
 /// The origin of a batch or a snapshot: the id of the simulated cluster that sent it, and whether that cluster had an
 /// incarnation id at the time.
-pub(super) type SenderIdentity = (u8, bool);
+pub(super) type SourceClusterIdentity = (u8, bool);
 
 #[derive(Debug)]
 pub(super) struct ModelCluster {
@@ -36,7 +36,7 @@ pub(super) struct ModelCluster {
 
 /// Returns the simulated time at which a batch was sequenced, unaffected by clock jumps. The simulation stores this
 /// time in the head's `epoch` field, which backups do not read.
-pub(super) const fn true_time_ms(head: &Head) -> u64 {
+pub(super) const fn unskewed_batch_time_ms(head: &Head) -> u64 {
     head.epoch
 }
 
@@ -60,7 +60,7 @@ impl ModelCluster {
         *self.heads.last().unwrap()
     }
 
-    const fn sender_identity(&self) -> SenderIdentity {
+    const fn source_identity(&self) -> SourceClusterIdentity {
         (self.id, self.has_incarnation)
     }
 
@@ -86,7 +86,7 @@ impl ModelCluster {
         let begin = wire::BackupBegin {
             cluster: LEDGER_NAME.to_owned(),
             node: 1,
-            role: serde_json::json!(self.sender_identity()).to_string(),
+            role: serde_json::json!(self.source_identity()).to_string(),
             head: canonical_bytes(&head).into(),
             manifest: Manifest::new(position.encode(), contents.iter().map(file).collect()).unwrap().encode().into(),
             incarnation: self.incarnation().into(),
@@ -125,7 +125,10 @@ impl BackupSimulation {
                 self.restore(batch);
             }
             5 | 6 => self.should_restore_at_next_snapshot = true,
-            _ => self.endpoints = [(); 2].map(|()| self.choose(&[None, Some(0), Some(0), Some(1), Some(1)])),
+            _ => {
+                self.cluster_index_by_endpoint =
+                    [(); 2].map(|()| self.choose(&[None, Some(0), Some(0), Some(1), Some(1)]))
+            }
         }
     }
 
@@ -135,7 +138,7 @@ impl BackupSimulation {
         let has_incarnation = self.clusters[0].has_incarnation || self.random_below(2) == 0;
         let heads = self.clusters[0].heads[..=usize::try_from(batch).unwrap()].to_vec();
         self.clusters.push(ModelCluster { heads, ..ModelCluster::new(1, has_incarnation) });
-        self.endpoints = [Some(1); 2];
+        self.cluster_index_by_endpoint = [Some(1); 2];
         self.count_event("second clusters");
     }
 }
@@ -152,7 +155,8 @@ impl ModelNode {
 
     fn query_cluster<T>(&self, query: impl FnOnce(&ModelCluster) -> Result<T, Problem>) -> Result<T, Problem> {
         let simulation = self.shared.lock();
-        let cluster = simulation.endpoints[self.endpoint].and_then(|cluster| simulation.clusters.get(cluster));
+        let cluster =
+            simulation.cluster_index_by_endpoint[self.endpoint].and_then(|cluster| simulation.clusters.get(cluster));
         query(cluster.ok_or_else(|| Problem::new(ProblemKind::Unreachable, "nothing listens"))?)
     }
 }
@@ -162,13 +166,13 @@ impl BackupNode for ModelNode {
         ["a:7400", "b:7400"][self.endpoint]
     }
 
-    async fn report(&self) -> Result<NodeReport, Problem> {
+    async fn fetch_report(&self) -> Result<NodeReport, Problem> {
         let elapsed_ms = self.shared.lock().elapsed_ms();
         let time_ms = self.shared.lock().ledger_start_ms + elapsed_ms;
         self.query_cluster(|cluster| {
             let members = [(1, vec![cluster.id])].into();
             let identity = ClusterIdentity { incarnation: cluster.incarnation(), members };
-            Ok(NodeReport { head: cluster.head(), identity, time_ms })
+            Ok(NodeReport { head: cluster.head(), identity, ledger_time_ms: time_ms })
         })
     }
 
@@ -178,7 +182,7 @@ impl BackupNode for ModelNode {
                 return Err(Problem::new(ProblemKind::PositionUnavailable, "pruned"));
             }
             let (heads, sender) =
-                (cluster.heads.iter().filter(|head| head.batch >= from_batch), cluster.sender_identity());
+                (cluster.heads.iter().filter(|head| head.batch >= from_batch), cluster.source_identity());
             let record =
                 move |head| Ok(decode_zero_padded::<BatchRecord>(canonical_bytes(&(head, canonical_bytes(&sender)))));
             Ok(stream::iter(heads.copied().collect::<Vec<_>>()).map(record).boxed())
@@ -193,11 +197,11 @@ impl BackupNode for ModelNode {
         self.query_cluster(|_| Ok(None))
     }
 
-    async fn subtrees(&self, _: &std::collections::BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
+    async fn subtree_hashes(&self, _: &std::collections::BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
         self.query_cluster(|_| Ok(SubtreeHashes::new()))
     }
 
-    async fn coverage(&self) -> Result<ProofCoverage, Problem> {
+    async fn proof_coverage(&self) -> Result<ProofCoverage, Problem> {
         self.query_cluster(|_| Ok(ProofCoverage::default()))
     }
 
@@ -215,7 +219,7 @@ impl BackupNode for ModelNode {
         // Simulate a restore during the snapshot, which is the hardest case to detect: the snapshot comes from the old
         // cluster, and the new cluster starts at the last backed-up batch.
         if simulation.should_restore_at_next_snapshot && simulation.clusters.len() == 1 {
-            let end = simulation.restore_points.keys().last().copied().unwrap_or_default();
+            let end = simulation.restore_points_by_batch.keys().last().copied().unwrap_or_default();
             simulation.restore(end);
         }
         let delay_part = |part| async {

@@ -12,7 +12,7 @@ use node::backup::BackupManifest;
 use object_store::ObjectMeta;
 use tokio::time::{Instant, sleep};
 
-use super::clusters::SenderIdentity;
+use super::clusters::SourceClusterIdentity;
 use super::{BackupSimulation, MINUTE, SharedSimulation};
 use crate::log::LogObject;
 use crate::protection::ObjectProtection;
@@ -20,8 +20,8 @@ use crate::repository::METADATA_FILE;
 use crate::store::{ObjectStorage, StorageFuture};
 use crate::{Repository, RepositoryFault};
 
-const LATENCY: Duration = Duration::from_millis(10);
-const TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_LATENCY: Duration = Duration::from_millis(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AccessRights {
@@ -29,7 +29,7 @@ pub(super) enum AccessRights {
     PinningReader,
     ReadOnly,
     /// Read-only access for the test's own checks, without latency or injected failures.
-    Checker,
+    FaultFreeReader,
 }
 
 #[derive(Debug, Default)]
@@ -49,9 +49,9 @@ pub(super) struct ModelStorage {
     pub(super) outage_until: Instant,
     /// The indexes of the simulated processes that have modified backup data, in chronological order. Writes under
     /// `writers/` and `readers/`, which hold only locks, are ignored.
-    writers: Vec<usize>,
+    writer_process_history: Vec<usize>,
     last_lease_holder: Option<usize>,
-    heads: Vec<Head>,
+    backed_up_heads: Vec<Head>,
     owning_cluster: Option<u8>,
 }
 
@@ -62,9 +62,9 @@ impl ModelStorage {
             processes: Vec::new(),
             flaky_until: Instant::now(),
             outage_until: Instant::now(),
-            writers: Vec::new(),
+            writer_process_history: Vec::new(),
             last_lease_holder: None,
-            heads: Vec::new(),
+            backed_up_heads: Vec::new(),
             owning_cluster: None,
         }
     }
@@ -85,15 +85,15 @@ impl ModelStorage {
 }
 
 impl BackupSimulation {
-    fn record_change(&mut self, process: usize, name: &str) {
+    fn record_object_modification(&mut self, process: usize, name: &str) {
         if !name.starts_with("writers/")
             && !name.starts_with("readers/")
-            && self.storage.writers.last() != Some(&process)
+            && self.storage.writer_process_history.last() != Some(&process)
         {
-            self.check_invariant(!self.storage.writers.contains(&process), || {
+            self.check_invariant(!self.storage.writer_process_history.contains(&process), || {
                 format!("two writers take turns, at {name}")
             });
-            self.storage.writers.push(process);
+            self.storage.writer_process_history.push(process);
         }
     }
 
@@ -114,19 +114,19 @@ impl BackupSimulation {
     }
 
     fn store_object(&mut self, process: usize, name: &str, object: &Bytes) {
-        self.record_change(process, name);
-        let content = ObjectProtection::Checksum.open(name, object.to_vec()).unwrap();
+        self.record_object_modification(process, name);
+        let content = ObjectProtection::Checksum.verify_and_decode(name, object.to_vec()).unwrap();
         if name.starts_with("writers/") {
             self.record_lease(process);
         } else if name.starts_with("snapshots/") {
             let manifest = BackupManifest::read(&content).unwrap();
-            self.record_backup(*manifest.head(), serde_json::from_str(&manifest.origin().role).unwrap());
-            self.restore_points.insert(manifest.head().batch, *manifest.head());
+            self.record_backed_up_head(*manifest.head(), serde_json::from_str(&manifest.origin().role).unwrap());
+            self.restore_points_by_batch.insert(manifest.head().batch, *manifest.head());
         } else if name.starts_with("log/") {
             for record in borsh::from_slice::<LogObject>(&content).unwrap().batches {
-                self.record_backup(record.head, borsh::from_slice(&record.bundle).unwrap());
-                if self.restore_points.contains_key(&(record.head.batch - 1)) {
-                    self.restore_points.insert(record.head.batch, record.head);
+                self.record_backed_up_head(record.head, borsh::from_slice(&record.bundle).unwrap());
+                if self.restore_points_by_batch.contains_key(&(record.head.batch - 1)) {
+                    self.restore_points_by_batch.insert(record.head.batch, record.head);
                 }
             }
         } else if name.starts_with("expired/") {
@@ -135,10 +135,10 @@ impl BackupSimulation {
         self.storage.objects.insert(name.to_owned(), (object.clone(), self.local_start_ms + self.elapsed_ms()));
     }
 
-    fn record_backup(&mut self, head: Head, (cluster, has_incarnation): SenderIdentity) {
-        self.storage.heads.push(head);
+    fn record_backed_up_head(&mut self, head: Head, (cluster, has_incarnation): SourceClusterIdentity) {
+        self.storage.backed_up_heads.push(head);
         let is_linear =
-            self.clusters.iter().any(|cluster| self.storage.heads.iter().all(|head| cluster.contains(head)));
+            self.clusters.iter().any(|cluster| self.storage.backed_up_heads.iter().all(|head| cluster.contains(head)));
         self.check_invariant(is_linear, || format!("two histories are mixed, at batch {}", head.batch));
         let is_same_incarnation = self.storage.owning_cluster.is_none_or(|owner| owner == cluster);
         self.check_invariant(is_same_incarnation, || format!("two incarnations are mixed, at batch {}", head.batch));
@@ -190,15 +190,15 @@ enum RequestOutcome {
 
 impl ModelConnection {
     async fn request<T>(&self, effect: impl FnOnce(&mut BackupSimulation) -> T) -> Result<T, RepositoryFault> {
-        if self.rights == AccessRights::Checker {
+        if self.rights == AccessRights::FaultFreeReader {
             return Ok(effect(&mut self.shared.lock()));
         }
-        sleep(LATENCY).await;
+        sleep(REQUEST_LATENCY).await;
         let outcome = self.choose_outcome();
         let response = matches!(outcome, RequestOutcome::Succeeded | RequestOutcome::ResponseLost)
             .then(|| effect(&mut self.shared.lock()));
         if matches!(outcome, RequestOutcome::RequestLost | RequestOutcome::ResponseLost) {
-            sleep(TIMEOUT).await;
+            sleep(REQUEST_TIMEOUT).await;
         }
         response
             .filter(|_| outcome == RequestOutcome::Succeeded)
@@ -221,7 +221,7 @@ impl ModelConnection {
     }
 
     async fn write_request(&self, effect: impl FnOnce(&mut BackupSimulation)) -> Result<(), RepositoryFault> {
-        if matches!(self.rights, AccessRights::ReadOnly | AccessRights::Checker) {
+        if matches!(self.rights, AccessRights::ReadOnly | AccessRights::FaultFreeReader) {
             return Err(RepositoryFault::StoreFailed("access denied".to_owned()));
         }
         self.request(effect).await
@@ -257,7 +257,7 @@ impl ObjectStorage for ModelConnection {
     fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()> {
         let remove = move |simulation: &mut BackupSimulation| {
             for name in names {
-                simulation.record_change(self.process, name);
+                simulation.record_object_modification(self.process, name);
                 simulation.storage.objects.remove(name);
             }
         };

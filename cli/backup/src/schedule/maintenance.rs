@@ -22,10 +22,10 @@ use crate::source::{BackupNode, NodeReport};
 const LOG_INTERVALS_PER_MAINTENANCE: u32 = 3;
 /// Throttles maintenance, which lists the whole log on every run. The pause after a run is at least this multiple of
 /// the listing time, or of the run's duration if the run failed.
-const MAINTENANCE_PAUSE_FACTOR: u32 = 10;
+const PAUSE_TO_WORK_TIME_RATIO_MIN: u32 = 10;
 /// The maximum duration of a failed maintenance run that counts towards the pause before the next run. The cap prevents
 /// a very long pause after a storage outage.
-const FAILED_RUN_DURATION_CAP: Duration = Duration::from_secs(6);
+const FAILURE_BACKOFF_BASE_MAX: Duration = Duration::from_secs(6);
 
 impl<N: BackupNode> BackupJob<N> {
     pub(super) async fn maintenance_loop(&self) -> Result<Infallible, RepositoryFault> {
@@ -35,15 +35,15 @@ impl<N: BackupNode> BackupJob<N> {
             let started = Instant::now();
             let cost = match self.run_maintenance(&mut checked_gaps).await {
                 Ok(listing_time) => listing_time,
-                Err(fault) => {
-                    self.count_failure("archive", fault).map(|()| started.elapsed().min(FAILED_RUN_DURATION_CAP))?
-                }
+                Err(fault) => self
+                    .record_failure_unless_fatal("archive", fault)
+                    .map(|()| started.elapsed().min(FAILURE_BACKOFF_BASE_MAX))?,
             };
             let pause = self
                 .plan
                 .log_interval
                 .saturating_mul(LOG_INTERVALS_PER_MAINTENANCE)
-                .max(cost * MAINTENANCE_PAUSE_FACTOR);
+                .max(cost * PAUSE_TO_WORK_TIME_RATIO_MIN);
             let _due_or_needed = timeout(pause, self.maintenance_trigger.notified()).await;
         }
     }
@@ -55,7 +55,7 @@ impl<N: BackupNode> BackupJob<N> {
         checked_gaps: &mut Option<BatchSet>,
     ) -> Result<Duration, RepositoryFault> {
         let (started, newest) = (Instant::now(), self.metrics.borrow().last_batch);
-        let mut log = self.refresh_contents(newest).await?;
+        let mut log = self.refresh_repository_report(newest).await?;
         // Count at most 1 ms per listed object, so that time spent waiting out a storage outage does not lengthen the
         // next pause.
         let listing_time = started.elapsed().min(Duration::from_millis(saturating::to_u64(log.len())));
@@ -63,7 +63,7 @@ impl<N: BackupNode> BackupJob<N> {
         let mut still_missing = missing.clone();
         let backfill_result = self.backfill(&mut still_missing).await;
         if still_missing != missing {
-            (log, *checked_gaps) = (self.refresh_contents(newest).await?, None);
+            (log, *checked_gaps) = (self.refresh_repository_report(newest).await?, None);
             self.log_backup_trigger.notify_one();
         }
         self.metrics.send_modify(|metrics| metrics.missing_batch_count = still_missing.count());
@@ -86,14 +86,14 @@ impl<N: BackupNode> BackupJob<N> {
     /// be built without a running cluster.
     async fn fetch_frontier(&self, size: u64) -> Option<MerkleFrontier> {
         let peaks = assembly::peaks(size).collect();
-        let (_, hashes) = self.with_any_node(0, async |node: &N| Ok(node.subtrees(&peaks).await?)).await.ok()?;
+        let (_, hashes) = self.try_each_node(0, async |node: &N| Ok(node.subtree_hashes(&peaks).await?)).await.ok()?;
         assembly::frontier(size, &hashes)
     }
 
     /// Lists the log objects, and publishes a new report of the repository's contents. Batches after `newest` are
     /// carried over from the old report, because they may have been stored during the listing.
-    async fn refresh_contents(&self, newest: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        let log = self.repository.list_log().await?;
+    async fn refresh_repository_report(&self, newest: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        let log = self.repository.list_log_objects().await?;
         let report = self.repository.build_report(&log).await?;
         self.repository_report.send_modify(|contents| {
             let newer_batches = batch_set_from_wire(&contents.log).difference(&(0..=newest).into());
@@ -109,7 +109,7 @@ impl<N: BackupNode> BackupJob<N> {
     /// about to prune those batches.
     async fn backfill(&self, missing: &mut BatchSet) -> Result<(), RepositoryFault> {
         if !missing.is_empty() {
-            self.with_any_node(0, async |node: &N| self.backfill_from_node(node, missing).await).await?;
+            self.try_each_node(0, async |node: &N| self.backfill_from_node(node, missing).await).await?;
         }
         let previous_copy = async {
             let Some(previous) = self
@@ -121,10 +121,10 @@ impl<N: BackupNode> BackupJob<N> {
             };
             let coverage = async |node: &N| {
                 drop(self.verify_node(node).await?);
-                Ok(node.coverage().await?)
+                Ok(node.proof_coverage().await?)
             };
             self.repository
-                .backfill_from_previous_repository(previous, &self.with_any_node(0, coverage).await?.1, missing)
+                .backfill_from_previous_repository(previous, &self.try_each_node(0, coverage).await?.1, missing)
                 .await?;
             self.has_copied_previous_repository.store(true, Ordering::Relaxed);
             Ok(())
@@ -151,7 +151,7 @@ impl<N: BackupNode> BackupJob<N> {
                 }
                 records => {
                     let records = records?;
-                    report.require_incarnation(&node.report().await?.identity.incarnation)?;
+                    report.require_incarnation(&node.fetch_report().await?.identity.incarnation)?;
                     tracing::info!(
                         first = first_batch,
                         last = batches.end(),

@@ -74,7 +74,7 @@ impl<'a> Bucket<'a> {
         }
         let (scheme, rest) = location.split_once("://").unwrap_or_default();
         let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let provider = match (scheme.to_ascii_lowercase().as_str(), is_printable_word(name)) {
+        let provider = match (scheme.to_ascii_lowercase().as_str(), is_non_empty_ascii_graphic(name)) {
             ("s3", true) => Provider::S3,
             ("gs", true) => Provider::Google,
             ("az", true) => Provider::Azure,
@@ -104,7 +104,7 @@ impl<'a> Bucket<'a> {
 
     /// Validates the settings by building a client. Missing CA and key files are ignored, because only the backup host
     /// needs them.
-    pub(super) fn check(&self, settings: &StorageSettings) -> Result<(), StorageSettingsFault> {
+    pub(super) fn validate_settings(&self, settings: &StorageSettings) -> Result<(), StorageSettingsFault> {
         let mut local = settings.clone();
         let names_file = |name: &str| CA_FILE_VARIABLES.contains(&name) || KEY_FILE_VARIABLES.contains(&name);
         local.0.retain(|name, value| !names_file(name) || Path::new(value).exists());
@@ -120,7 +120,7 @@ impl<'a> Bucket<'a> {
     pub(crate) fn client(&self, settings: &StorageSettings) -> Result<impl ObjectStore + use<>, StorageSettingsFault> {
         self.check_addresses(settings).map_err(StorageSettingsFault)?;
         let connector = StorageHttpConnector { ca_certificates: load_ca_certificates(settings)? };
-        let store = self.build(settings, connector).map_err(|fault| {
+        let store = self.build_object_store(settings, connector).map_err(|fault| {
             // Replace each quoted value in the library's error with its variable's name, which hides secrets and
             // identifies the invalid variable.
             let reason = settings
@@ -141,7 +141,7 @@ impl<'a> Bucket<'a> {
         let is_s3 = self.provider == Provider::S3;
         if let Some((name, region)) = settings.first_defined_variable(&["AWS_REGION", "AWS_DEFAULT_REGION"])
             && is_s3
-            && !is_printable_word(region)
+            && !is_non_empty_ascii_graphic(region)
         {
             return Err(format!("{name} is not the code of a region: write it like eu-west-1"));
         }
@@ -161,7 +161,7 @@ impl<'a> Bucket<'a> {
         }
     }
 
-    fn build(
+    fn build_object_store(
         &self,
         settings: &StorageSettings,
         connector: StorageHttpConnector,
@@ -188,7 +188,7 @@ impl<'a> Bucket<'a> {
     }
 }
 
-fn is_printable_word(text: &str) -> bool {
+fn is_non_empty_ascii_graphic(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|it| it.is_ascii_graphic())
 }
 

@@ -75,7 +75,12 @@ fn settings_are_checked_without_the_network() {
         ("gs://b/p", "GOOGLE_SERVICE_ACCOUNT_KEY=hunter2", "GOOGLE_*"),
         ("az://b/p", "AZURE_STORAGE_ACCOUNT_KEY=hunter2", "AZURE_*"),
     ] {
-        let refusal = StorageSettings::parse(text).unwrap().check(location).err().map(|it| it.0).unwrap_or_default();
+        let refusal = StorageSettings::parse(text)
+            .unwrap()
+            .validate_for_location(location)
+            .err()
+            .map(|it| it.0)
+            .unwrap_or_default();
         assert_eq!(refusal.is_empty(), expected.is_empty(), "{text}: {refusal}");
         assert!(refusal.contains(expected) && !refusal.contains("hunter2"), "{text}: {refusal}");
     }

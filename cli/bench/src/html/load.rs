@@ -4,7 +4,7 @@ use seams::saturating;
 
 use super::HtmlPage;
 use super::chart::{Chart, ChartLine};
-use crate::report::{Latency, PerSecondMetrics, ProcessMetrics, ProcessSample, Report, u64_to_f64};
+use crate::report::{LatencyPercentiles, PerSecondMetrics, ProcessMetrics, ProcessSample, Report, u64_to_f64};
 
 const TIME_AXIS_LABEL: &str = "time since measurement began, s";
 const MEBIBYTE: f64 = 1_048_576.0;
@@ -90,8 +90,8 @@ fn summary_rows(report: &Report) -> Vec<(&'static str, String)> {
     facts
 }
 
-fn format_latency(latency: &Latency) -> String {
-    let Latency { p50, p95, p99, max } = latency;
+fn format_latency(latency: &LatencyPercentiles) -> String {
+    let LatencyPercentiles { p50, p95, p99, max } = latency;
     format!("p50 {p50:.1} ms, p95 {p95:.1} ms, p99 {p99:.1} ms, longest {max:.0} ms")
 }
 

@@ -19,12 +19,12 @@ use crate::schedule::ArrivalSchedule;
 const ARRIVAL_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A pair of trading parties, with the client connection that carries all of the pair's settlements.
-struct AssignedPair {
+struct TradingPairWithContext {
     pair: TradingPair,
     trade_context: Arc<TradeContext>,
 }
 
-type FinishedSettlement = (AssignedPair, Instant, Result<(), TradeFault>);
+type FinishedSettlement = (TradingPairWithContext, Instant, Result<(), TradeFault>);
 
 /// Runs the open-loop workload until every settlement scheduled before `begin + duration` has finished or been dropped
 /// because it could not start.
@@ -40,7 +40,7 @@ pub(super) async fn run(
     let assigned = pairs
         .into_iter()
         .zip(trade_contexts.iter().cycle())
-        .map(|(pair, trade_context)| AssignedPair { pair, trade_context: Arc::clone(trade_context) });
+        .map(|(pair, trade_context)| TradingPairWithContext { pair, trade_context: Arc::clone(trade_context) });
     let settlements_per_arrival = saturating::to_u64(first.settlements_per_transaction);
     let pool = WorkerPool::new(assigned, ARRIVAL_WAIT_MAX);
     let mut dispatcher = Dispatcher {
@@ -77,7 +77,7 @@ pub(super) async fn run(
 
 /// Assigns scheduled settlements to idle pairs of parties, and tracks the settlements in flight.
 struct Dispatcher<'a> {
-    pool: WorkerPool<AssignedPair>,
+    pool: WorkerPool<TradingPairWithContext>,
     settlement_tasks: JoinSet<FinishedSettlement>,
     meter: Arc<Meter>,
     /// The number of settlements that start together at each scheduled time.
@@ -87,7 +87,7 @@ struct Dispatcher<'a> {
 
 impl Dispatcher<'_> {
     fn enqueue_arrival(&mut self, due: Instant) {
-        self.meter.record_offered(self.settlements_per_arrival, due);
+        self.meter.record_scheduled_settlements(self.settlements_per_arrival, due);
         self.pool.enqueue_arrival(due);
     }
 
@@ -96,7 +96,7 @@ impl Dispatcher<'_> {
     fn dispatch(&mut self) {
         let now = Instant::now();
         while let Some(due) = self.pool.pop_timed_out(now) {
-            self.meter.record_pushed_back(self.settlements_per_arrival, due);
+            self.meter.record_pushed_back_settlements(self.settlements_per_arrival, due);
         }
         while let Some((mut assigned, due)) = self.pool.assign_next_arrival() {
             self.settlement_tasks.spawn(async move {
@@ -112,7 +112,7 @@ impl Dispatcher<'_> {
         match finished {
             Ok((assigned, _, Ok(()))) => self.pool.release(assigned),
             Ok((assigned, due, Err(TradeFault::Refused(_)))) => {
-                self.meter.record_pushed_back(self.settlements_per_arrival, due);
+                self.meter.record_pushed_back_settlements(self.settlements_per_arrival, due);
                 self.pool.release(assigned);
             }
             Ok((mut assigned, _, Err(fault))) => {

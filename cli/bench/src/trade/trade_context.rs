@@ -10,7 +10,7 @@ use ledger::{AssetType, Leg, Quantity, Terms, TransactionId};
 use seams::saturating;
 use tokio::time::{Duration, Instant, sleep};
 
-use super::{SettlementSteps, TradeFault, TradeOptions};
+use super::{TradeFault, TradeOptions, TransactionsPerSettlement};
 use crate::meter::Meter;
 use crate::party::{allocations, positions_of};
 use crate::signers::PartyKeys;
@@ -33,9 +33,9 @@ pub(super) struct TradingPair {
 
 #[derive(Debug, Clone)]
 pub(super) struct TradeSide {
-    pub(super) key: PartyKeys,
+    pub(super) party_keys: PartyKeys,
     /// The party's unspent positions in each of the two assets.
-    pub(super) positions: [Vec<LiveOutput>; 2],
+    pub(super) unspent_outputs_by_asset: [Vec<LiveOutput>; 2],
 }
 
 impl TradingPair {
@@ -46,8 +46,8 @@ impl TradingPair {
             _ => format!("bob {number}"),
         };
         let side = |side: usize| TradeSide {
-            key: PartyKeys::new(options.run_id, &name(side), options.policy_algorithm),
-            positions: [Vec::new(), Vec::new()],
+            party_keys: PartyKeys::new(options.run_id, &name(side), options.policy_algorithm),
+            unspent_outputs_by_asset: [Vec::new(), Vec::new()],
         };
         Self { sides: [side(0), side(1)], acknowledged_transactions: Vec::new(), completed_trade_count: 0 }
     }
@@ -59,17 +59,17 @@ impl TradingPair {
 struct TradeRoles {
     proposer_index: usize,
     /// Whether each party pays back the asset that it received earlier.
-    is_reversed: bool,
+    are_assets_swapped: bool,
 }
 
 impl TradeRoles {
     const fn from_index(trade_index: usize) -> Self {
-        Self { proposer_index: trade_index % 2, is_reversed: trade_index % 4 >= 2 }
+        Self { proposer_index: trade_index % 2, are_assets_swapped: trade_index % 4 >= 2 }
     }
 
     /// The indexes of the assets that the proposer and the acceptor pay.
     const fn paid_asset_indexes(self) -> (usize, usize) {
-        let offered_asset = if self.is_reversed { 1 - self.proposer_index } else { self.proposer_index };
+        let offered_asset = if self.are_assets_swapped { 1 - self.proposer_index } else { self.proposer_index };
         (offered_asset, 1 - offered_asset)
     }
 }
@@ -81,7 +81,7 @@ pub(super) struct TradeContext {
     pub(super) submitter: Submitter,
     pub(super) meter: Arc<Meter>,
     pub(super) assets: [AssetType; 2],
-    pub(super) steps: SettlementSteps,
+    pub(super) transactions_per_settlement: TransactionsPerSettlement,
     pub(super) settlements_per_transaction: usize,
     /// How many transactions still have an unknown outcome.
     pub(super) unknown_outcome_count: Arc<AtomicU64>,
@@ -105,40 +105,45 @@ impl TradeContext {
             .map(|_| self.build_terms(proposer, acceptor, offered_asset, requested_asset))
             .collect();
 
-        let outputs = match self.steps {
-            SettlementSteps::OneTransaction => {
+        let outputs = match self.transactions_per_settlement {
+            TransactionsPerSettlement::OneTransaction => {
                 let mut builder = self.client.begin().await?;
-                builder.spend_all(&proposer.positions[offered_asset]).spend_all(&acceptor.positions[requested_asset]);
+                builder
+                    .spend_all(&proposer.unspent_outputs_by_asset[offered_asset])
+                    .spend_all(&acceptor.unspent_outputs_by_asset[requested_asset]);
                 for terms in &terms {
                     builder.settle(terms, &[]);
                 }
-                let swap = sign_transaction(&builder, &[&proposer.key, &acceptor.key])?;
+                let swap = sign_transaction(&builder, &[&proposer.party_keys, &acceptor.party_keys])?;
                 let outputs = self.commit("a swap", swap, retry_timeout, &mut pair.acknowledged_transactions).await?;
-                proposer.positions[offered_asset] = self.positions(&outputs, proposer, offered_asset).collect();
+                proposer.unspent_outputs_by_asset[offered_asset] =
+                    self.positions_owned_by(&outputs, proposer, offered_asset).collect();
                 outputs
             }
-            SettlementSteps::TwoTransactions => {
+            TransactionsPerSettlement::TwoTransactions => {
                 let proposal = self.build_proposal(&terms, proposer, offered_asset).await?;
                 let proposal_outputs =
                     self.commit("a proposal", proposal, retry_timeout, &mut pair.acknowledged_transactions).await?;
-                proposer.positions[offered_asset] =
-                    self.positions(&proposal_outputs, proposer, offered_asset).collect();
+                proposer.unspent_outputs_by_asset[offered_asset] =
+                    self.positions_owned_by(&proposal_outputs, proposer, offered_asset).collect();
                 let mut builder = self.client.begin().await?;
-                builder.spend_all(&acceptor.positions[requested_asset]);
+                builder.spend_all(&acceptor.unspent_outputs_by_asset[requested_asset]);
                 for (terms, allocation) in terms.iter().zip(allocations(&proposal_outputs)) {
                     builder.settle(terms, &[allocation]);
                 }
-                let settlement = sign_transaction(&builder, &[&acceptor.key])?;
+                let settlement = sign_transaction(&builder, &[&acceptor.party_keys])?;
                 let commit_result =
                     self.commit("a settlement", settlement, RETRY_TIMEOUT, &mut pair.acknowledged_transactions).await;
-                commit_result.map_err(TradeFault::after_committed_proposal)?
+                commit_result.map_err(TradeFault::map_refusal_to_failure)?
             }
         };
-        acceptor.positions[requested_asset] = self.positions(&outputs, acceptor, requested_asset).collect();
-        let received_positions: Vec<LiveOutput> = self.positions(&outputs, acceptor, offered_asset).collect();
-        acceptor.positions[offered_asset].extend(received_positions);
-        let received_positions: Vec<LiveOutput> = self.positions(&outputs, proposer, requested_asset).collect();
-        proposer.positions[requested_asset].extend(received_positions);
+        acceptor.unspent_outputs_by_asset[requested_asset] =
+            self.positions_owned_by(&outputs, acceptor, requested_asset).collect();
+        let received_positions: Vec<LiveOutput> = self.positions_owned_by(&outputs, acceptor, offered_asset).collect();
+        acceptor.unspent_outputs_by_asset[offered_asset].extend(received_positions);
+        let received_positions: Vec<LiveOutput> =
+            self.positions_owned_by(&outputs, proposer, requested_asset).collect();
+        proposer.unspent_outputs_by_asset[requested_asset].extend(received_positions);
         pair.completed_trade_count = pair.completed_trade_count.wrapping_add(1);
         self.meter.record_settlements(saturating::to_u64(self.settlements_per_transaction), started_at);
         Ok(())
@@ -152,20 +157,20 @@ impl TradeContext {
     ) -> Result<TransactionWithOutputs, TradeFault> {
         let mut builder = self.client.begin().await?;
         let expires_at = self.client.now().plus_millis(ALLOCATION_VALIDITY_MS);
-        builder.spend_all(&proposer.positions[offered_asset]);
+        builder.spend_all(&proposer.unspent_outputs_by_asset[offered_asset]);
         for terms in terms {
             builder.propose(terms, 0, expires_at);
         }
-        sign_transaction(&builder, &[&proposer.key])
+        sign_transaction(&builder, &[&proposer.party_keys])
     }
 
-    fn positions<'a>(
+    fn positions_owned_by<'a>(
         &self,
         outputs: &'a [LiveOutput],
         side: &TradeSide,
         asset: usize,
     ) -> impl Iterator<Item = LiveOutput> + use<'a> {
-        positions_of(outputs, side.key.party(), self.assets[asset])
+        positions_of(outputs, side.party_keys.party(), self.assets[asset])
     }
 
     fn build_terms(
@@ -176,8 +181,8 @@ impl TradeContext {
         requested_asset: usize,
     ) -> Terms {
         let leg = |payer: &TradeSide, receiver: &TradeSide, asset: usize| Leg {
-            payer: payer.key.party(),
-            receiver: receiver.key.party(),
+            payer: payer.party_keys.party(),
+            receiver: receiver.party_keys.party(),
             asset: self.assets[asset],
             quantity: Quantity::new(1),
         };
@@ -219,7 +224,7 @@ impl TradeContext {
                 Outcome::Unknown { token, problem } => {
                     if started_at.elapsed() > RESOLVE_TIMEOUT {
                         self.unknown_outcome_count.fetch_add(1, Ordering::Relaxed);
-                        return Err(TradeFault::Problem(problem));
+                        return Err(TradeFault::RequestFailed(problem));
                     }
                     outcome = self.client.resolve(&token).await;
                 }

@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use bench::audit::{ExpectedState, audit};
 use bench::meter::Meter;
-use bench::preload::preload;
+use bench::preload::preload_outputs;
 use bench::report::Report;
 use bench::schedule::ArrivalSchedule;
 use bench::signers::Algorithm;
-use bench::trade::{SettlementSteps, TradeOptions, TradingSummary, TradingWorkload};
+use bench::trade::{TradeOptions, TradingSummary, TradingWorkload, TransactionsPerSettlement};
 use client::Client;
 use client::testkit::LocalLedger;
 use tokio::time::Instant;
 
 const RUN_DURATION: Duration = Duration::from_secs(4);
 
-async fn open_market(client: &Client, steps: SettlementSteps, has_hot_party: bool) -> TradingWorkload {
+async fn open_market(client: &Client, steps: TransactionsPerSettlement, has_hot_party: bool) -> TradingWorkload {
     let options = TradeOptions {
         pair_count: 3,
-        steps,
+        transactions_per_settlement: steps,
         settlements_per_transaction: 2,
         has_hot_party,
         policy_algorithm: None,
@@ -33,7 +33,7 @@ async fn open_market(client: &Client, steps: SettlementSteps, has_hot_party: boo
 async fn run_open_loop(market: TradingWorkload, client: &Client) -> (TradingSummary, Report) {
     let meter = Arc::new(Meter::default());
     let begin = Instant::now();
-    meter.set_window(begin, RUN_DURATION);
+    meter.set_measured_interval(begin, RUN_DURATION);
     let schedule = ArrivalSchedule::new(50, 2).unwrap();
     let connections = [client.clone(), client.clone()];
     let summary = market.run_open_loop(&connections, Arc::clone(&meter), schedule, begin, RUN_DURATION).await;
@@ -45,10 +45,10 @@ async fn run_open_loop(market: TradingWorkload, client: &Client) -> (TradingSumm
 #[tokio::test(start_paused = true)]
 async fn offered_settlements_commit_and_pass_the_audit() {
     for (steps, has_hot_party) in [
-        (SettlementSteps::OneTransaction, false),
-        (SettlementSteps::OneTransaction, true),
-        (SettlementSteps::TwoTransactions, false),
-        (SettlementSteps::TwoTransactions, true),
+        (TransactionsPerSettlement::OneTransaction, false),
+        (TransactionsPerSettlement::OneTransaction, true),
+        (TransactionsPerSettlement::TwoTransactions, false),
+        (TransactionsPerSettlement::TwoTransactions, true),
     ] {
         let ledger = LocalLedger::new("load");
         let client = ledger.client();
@@ -57,7 +57,7 @@ async fn offered_settlements_commit_and_pass_the_audit() {
         let offered = report.offered.unwrap();
         assert_eq!((offered.settlements, offered.pushed_back), (200, 0));
         assert_eq!(u64::try_from(summary.acknowledged_transactions.len()).unwrap(), ledger.size());
-        let transactions = if steps == SettlementSteps::OneTransaction { 100 } else { 200 };
+        let transactions = if steps == TransactionsPerSettlement::OneTransaction { 100 } else { 200 };
         assert_eq!(ledger.size(), 2 + transactions, "two issues, and two settlements in each transaction");
         let expected =
             ExpectedState { acknowledged_transactions: &summary.acknowledged_transactions, supply: &summary.supply };
@@ -69,14 +69,14 @@ async fn offered_settlements_commit_and_pass_the_audit() {
 #[tokio::test(start_paused = true)]
 async fn parties_with_policies_settle_with_either_algorithm() {
     for (algorithm, steps, has_hot_party, size) in [
-        (Algorithm::Ed25519, SettlementSteps::TwoTransactions, false, 6 + 2 + 200),
-        (Algorithm::P256, SettlementSteps::OneTransaction, true, 4 + 2 + 100),
+        (Algorithm::Ed25519, TransactionsPerSettlement::TwoTransactions, false, 6 + 2 + 200),
+        (Algorithm::P256, TransactionsPerSettlement::OneTransaction, true, 4 + 2 + 100),
     ] {
         let ledger = LocalLedger::new("load");
         let client = ledger.client();
         let options = TradeOptions {
             pair_count: 3,
-            steps,
+            transactions_per_settlement: steps,
             settlements_per_transaction: 2,
             has_hot_party,
             policy_algorithm: Some(algorithm),
@@ -97,7 +97,7 @@ async fn settlements_that_cannot_start_count_as_pushed_back() {
     let ledger = LocalLedger::new("load");
     let node = ledger.node();
     let client = ledger.client_builder().node(node.clone()).connect().unwrap();
-    let market = open_market(&client, SettlementSteps::TwoTransactions, false).await;
+    let market = open_market(&client, TransactionsPerSettlement::TwoTransactions, false).await;
     node.stop();
     let (summary, report) = run_open_loop(market, &client).await;
     let offered = report.offered.unwrap();
@@ -114,7 +114,7 @@ async fn preloading_creates_the_requested_number_of_outputs() {
     let ledger = LocalLedger::new("load");
     let client = ledger.client();
     let last = AtomicU64::new(0);
-    let preloaded = preload(&client, 1, 2_345, &|done| last.store(done, Ordering::Relaxed)).await.unwrap();
+    let preloaded = preload_outputs(&client, 1, 2_345, &|done| last.store(done, Ordering::Relaxed)).await.unwrap();
     assert_eq!((preloaded.acknowledged_transactions.len(), last.into_inner()), (3, 2_345));
     let supply = [preloaded.supply];
     let mut report = Report::default();

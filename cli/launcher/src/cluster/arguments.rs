@@ -38,8 +38,8 @@ impl LocalCluster {
         };
         let (node_ports, others) = ports.split_at(2 * nodes);
         let (validator_ports, prover_ports) = others.split_at(2 * validators);
-        self.configure_nodes(options, node_ports, &extra.nodes)?;
-        let keys = self.configure_validators(options, validator_ports, &extra.validators)?;
+        self.configure_nodes(options, node_ports, &extra.for_nodes)?;
+        let keys = self.configure_validators(options, validator_ports, &extra.for_validators)?;
         self.configure_provers(options, prover_ports)?;
         Ok(keys)
     }
@@ -56,7 +56,7 @@ impl LocalCluster {
         let advertised_address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let Some(relay) = &mut self.relay else { return Ok(advertised_address.to_string()) };
         let internal_address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.ports.reserve_any()?));
-        relay.forward(advertised_address, internal_address, position).map_err(io_fault("starting a relay"))?;
+        relay.start_forwarding(advertised_address, internal_address, position).map_err(io_fault("starting a relay"))?;
         Ok(internal_address.to_string())
     }
 
@@ -75,7 +75,7 @@ impl LocalCluster {
             let data = self.directory.join(format!("node-{node_id}"));
             let mut arguments = vec!["node".to_owned(), "--attached".to_owned(), "--initialize".to_owned()];
             for (flag, value) in [
-                ("--cluster", options.name.clone()),
+                ("--cluster", options.ledger_name.clone()),
                 ("--id", node_id.to_string()),
                 // A development ledger may have been stopped for months, so accept the clock jump.
                 ("--accept-clock", today()),
@@ -109,7 +109,7 @@ impl LocalCluster {
             keys.push(load_or_create_key(&key_file)?);
             let mut arguments = vec!["validator".to_owned(), "--attached".to_owned()];
             for (flag, value) in [
-                ("--cluster", options.name.clone()),
+                ("--cluster", options.ledger_name.clone()),
                 ("--key-file", key_file.display().to_string()),
                 ("--advertise", grpc.clone()),
                 ("--listen", self.listen_address(ports[0], index)?),
@@ -137,7 +137,7 @@ impl LocalCluster {
             self.prover_keys.push(load_or_create_key(&key_file)?);
             let mut arguments = vec!["prover".to_owned(), "--attached".to_owned()];
             for (flag, value) in [
-                ("--cluster", options.name.clone()),
+                ("--cluster", options.ledger_name.clone()),
                 ("--key-file", key_file.display().to_string()),
                 ("--data-dir", data.display().to_string()),
                 ("--http-listen", http.clone()),
@@ -198,10 +198,10 @@ mod tests {
             node_count: 5,
             validator_count: 16,
             prover_count: 4,
-            name: "ports".to_owned(),
+            ledger_name: "ports".to_owned(),
             prefers_default_ports: false,
             directory: None,
-            tls: false,
+            uses_tls: false,
         };
         // Repeat often enough to produce a duplicate port if ports were reserved one at a time.
         for _ in 0..150 {

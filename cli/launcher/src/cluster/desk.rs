@@ -31,14 +31,14 @@ impl LocalCluster {
     /// # Errors
     /// If the desk's files cannot be written, or the desk does not start.
     pub async fn start_desk(&mut self) -> Result<LocalDesk, LocalClusterFault> {
-        self.start_desk_with(None).await
+        self.start_desk_with_key_directory(None).await
     }
 
     /// Starts a desk like [`Self::start_desk`], optionally with a key directory outside the cluster's directory.
     ///
     /// # Errors
     /// If the desk's files cannot be written, or the desk does not start.
-    pub async fn start_desk_with(&mut self, keys: Option<&Path>) -> Result<LocalDesk, LocalClusterFault> {
+    pub async fn start_desk_with_key_directory(&mut self, keys: Option<&Path>) -> Result<LocalDesk, LocalClusterFault> {
         let port = if self.ports.try_reserve(&[DEFAULT_PORT]) { DEFAULT_PORT } else { self.ports.reserve_any()? };
         let http_address = format!("127.0.0.1:{port}");
         let data = self.desk_directory();

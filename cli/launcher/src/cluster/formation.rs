@@ -103,7 +103,7 @@ impl LocalCluster {
         {
             let exit_status = process.child.as_mut().and_then(ChildProcess::exit_status);
             if let Some(status) = exit_status {
-                return Err(LocalClusterFault::Exited {
+                return Err(LocalClusterFault::ProcessExited {
                     name: process.name.clone(),
                     status: status.to_string(),
                     log_path: process.log_path.display().to_string(),

@@ -35,7 +35,7 @@ impl LocalCluster {
         if self.validators.is_empty() {
             let reason = "two validator certificates require a validator in addition to the node itself: use --validators 1 \
                  or more";
-            return Err(LocalClusterFault::Refused(reason.to_owned()));
+            return Err(LocalClusterFault::SetupRefused(reason.to_owned()));
         }
         let (client, started) = (self.client()?, Instant::now());
         if client.governance(Consistency::Linearizable).await.is_ok_and(|status| status.settings.has_governors()) {
@@ -49,7 +49,9 @@ impl LocalCluster {
         // Retry until the timeout, because a leader election may be in progress.
         while let Err(problem) = self.appoint_governors(&client, &keys).await {
             if started.elapsed() > START_TIMEOUT {
-                return Err(LocalClusterFault::Refused(format!("the governors could not be appointed: {problem}")));
+                return Err(LocalClusterFault::SetupRefused(format!(
+                    "the governors could not be appointed: {problem}"
+                )));
             }
             sleep(Duration::from_millis(100)).await;
         }
@@ -83,7 +85,7 @@ impl LocalCluster {
         let provers = self.prover_keys.iter().filter(|key| !settings.provers.keys.contains(key));
         let mut missing = validators.map(|key| ("validator", key)).chain(provers.map(|key| ("prover", key)));
         match missing.next().filter(|_| settings.has_governors()) {
-            Some((role, key)) => Err(LocalClusterFault::Refused(format!(
+            Some((role, key)) => Err(LocalClusterFault::SetupRefused(format!(
                 "this ledger's governors have not admitted the {role} {key}: start the cluster with as many \
                  --{role}s as before, and have the governors sign `seriatim admin add-{role} {key} --prepare \
                  FILE`"

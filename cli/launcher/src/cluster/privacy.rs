@@ -30,7 +30,9 @@ impl LocalCluster {
             }
             // Retry until the timeout, because an election may be in progress.
             if started.elapsed() > START_TIMEOUT {
-                return Err(LocalClusterFault::Refused(format!("the ledger could not be made private: {refusal}")));
+                return Err(LocalClusterFault::SetupRefused(format!(
+                    "the ledger could not be made private: {refusal}"
+                )));
             }
             sleep(Duration::from_millis(100)).await;
         }

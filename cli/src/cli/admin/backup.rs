@@ -19,7 +19,7 @@ use crate::cli::text::{CommandOutput, format_size};
 /// The lowest value of `--bytes-per-second`. At a lower rate, reading one message of the backup stream would exceed the
 /// node's timeout for slow readers.
 const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
-const STALE_WARNING: &str = "no endpoint could confirm with a majority that it is up to date, so this backup may be missing acknowledged \
+const STALE_BACKUP_WARNING: &str = "no endpoint could confirm with a majority that it is up to date, so this backup may be missing acknowledged \
  transactions. Compare the nodes with `seriatim admin status`, and back up the node that is furthest ahead";
 
 /// Back up the ledger from a running node, which may be a leader, follower or learner
@@ -48,7 +48,7 @@ pub(super) async fn take_backup(
     let receive_result = tokio::select! {
         receive_result = receive_backup(endpoints, arguments, &mut writer) => receive_result,
         // On a stop signal, cancel the download. The files written so far stay on disk, as the error message explains.
-        () = crate::cli::signals::stop_requested(false) => Err(interruption_error()),
+        () = crate::cli::signals::wait_for_stop_request(false) => Err(interruption_error()),
     };
     let warning = receive_result?;
     let taken_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
@@ -58,7 +58,7 @@ pub(super) async fn take_backup(
         eprintln!("WARNING: {warning}");
         json["warning"] = warning.into();
     }
-    Ok(CommandOutput { text: summary(&manifest, arguments), json })
+    Ok(CommandOutput { text: format_backup_summary(&manifest, arguments), json })
 }
 
 /// Opens a backup stream from a node that confirms it is up to date. If no node can confirm this because the quorum is
@@ -79,7 +79,7 @@ async fn open_stream(endpoints: &Endpoints) -> Result<(Streaming<wire::BackupPar
     };
     match endpoints.request(request_if_current).await {
         Err(problem) if has_unconfirmed_node.get() && problem.retry() == Retry::Elsewhere => {
-            Ok((endpoints.request(request).await?, Some(STALE_WARNING)))
+            Ok((endpoints.request(request).await?, Some(STALE_BACKUP_WARNING)))
         }
         opened => Ok((opened?, None)),
     }
@@ -91,7 +91,7 @@ async fn receive_backup(
     arguments: &BackupArguments,
     writer: &mut BackupWriter,
 ) -> Result<Option<&'static str>, BackupFault> {
-    let (mut parts, warning) = open_stream(&endpoints.for_transfer_rate(arguments.bytes_per_second))
+    let (mut parts, warning) = open_stream(&endpoints.tuned_for_transfer_rate(arguments.bytes_per_second))
         .await
         .map_err(|problem| writer.transfer_fault(problem))?;
     let progress = progress::backup_callback("Taking a backup");
@@ -99,9 +99,9 @@ async fn receive_backup(
     loop {
         let part = parts.message().await.map_err(|status| writer.transfer_fault(as_connection_lost(&status.into())))?;
         let Some(part) = part else { return Ok(warning) };
-        let is_first_part = writer.source().is_none();
+        let is_first_part = writer.source_node_and_head().is_none();
         let DownloadProgress { received_bytes: bytes, total_bytes: total } = writer.write_part(part)?;
-        if is_first_part && let Some((node, role, head)) = writer.source() {
+        if is_first_part && let Some((node, role, head)) = writer.source_node_and_head() {
             eprintln!(
                 "node {node} ({role}) is sending {}: {} transactions, batch {}",
                 format_size(total),
@@ -125,12 +125,12 @@ fn as_connection_lost(problem: &Problem) -> Problem {
     problem.clone()
 }
 
-fn summary(manifest: &BackupManifest, arguments: &BackupArguments) -> String {
+fn format_backup_summary(manifest: &BackupManifest, arguments: &BackupArguments) -> String {
     let (head, origin) = (manifest.head(), manifest.origin());
     format!(
         "the backup of ledger \"{}\" is in {}\n  from node {} ({}), at {}\n  {} transactions, batch {}, head {}\n  {} files, \
          {} bytes\nverify it before you rely on it: seriatim verify backup {}",
-        manifest.cluster(),
+        manifest.cluster_name(),
         arguments.directory.display(),
         origin.node,
         origin.role,

@@ -23,7 +23,7 @@ pub(in crate::cli) use appointment::{AppointmentStatus, appoint_first_governors}
 pub(super) use edit::SettingsEdit;
 pub(in crate::cli) use nodes::count_available_validators;
 pub(super) use nodes::{certificate_warning, check_required_certificates};
-pub(super) use prepare::{PrepareOptions, prepare};
+pub(super) use prepare::{PrepareOptions, prepare_change_file};
 pub(super) use sign::{SignArguments, show, sign};
 pub(super) use status::governance_report;
 pub(in crate::cli) use status::membership_commands;

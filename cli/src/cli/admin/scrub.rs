@@ -47,7 +47,7 @@ enum ScrubResult {
 /// The progress of the requested scrub on one node.
 struct NodeScrub<'a> {
     member: &'a wire::Member,
-    scrub_number: u64,
+    requested_pass_number: u64,
     /// The node's count of corruption incidents before the scrub started.
     initial_incident_count: u64,
     status: wire::IntegrityStatus,
@@ -82,7 +82,7 @@ pub(super) async fn run(
     if !arguments.clear_warning {
         cluster.wait_for_scrubs(&mut scrubs).await;
     }
-    Ok(report(&scrubs, arguments.clear_warning))
+    Ok(format_scrub_results(&scrubs, arguments.clear_warning))
 }
 
 struct ScrubClient<'a> {
@@ -113,7 +113,7 @@ impl ScrubClient<'_> {
         let status = wire::IntegrityStatus::default();
         let mut scrub = NodeScrub {
             member,
-            scrub_number: 0,
+            requested_pass_number: 0,
             initial_incident_count: 0,
             status,
             last_response_at: Instant::now(),
@@ -126,7 +126,7 @@ impl ScrubClient<'_> {
             }
             let send =
                 |mut admin: AdminConnection| async move { admin.scrub(wire::ScrubRequest { clear_warning }).await };
-            (scrub.scrub_number, scrub.initial_incident_count) =
+            (scrub.requested_pass_number, scrub.initial_incident_count) =
                 (request_node(self.access, self.address_of(member), send).await?.pass, before.incidents);
             Ok(clear_warning.then_some(ScrubResult::WarningCleared))
         };
@@ -170,7 +170,7 @@ impl NodeScrub<'_> {
         // Treat an increased count of corruption incidents as a finding too, because a repair interrupts the scrub and
         // may clear its findings before the next poll.
         let has_new_finding = status.incidents > self.initial_incident_count || status.is_repairing;
-        let is_complete = status.last_pass >= self.scrub_number;
+        let is_complete = status.last_pass >= self.requested_pass_number;
         if (has_new_finding || is_complete) && !status.findings.is_empty() {
             Some(ScrubResult::Corrupt(status.findings.clone()))
         } else if has_new_finding {
@@ -183,7 +183,7 @@ impl NodeScrub<'_> {
     }
 }
 
-fn report(scrubs: &[NodeScrub<'_>], clear_warning: bool) -> (CommandOutput, ExitCode) {
+fn format_scrub_results(scrubs: &[NodeScrub<'_>], clear_warning: bool) -> (CommandOutput, ExitCode) {
     let mut table = vec![["NODE", "RESULT", "VERIFIED"].map(str::to_owned).to_vec()];
     let (mut nodes, mut notes) = (Vec::<Value>::new(), String::new());
     for (scrub, result) in scrubs.iter().filter_map(|scrub| Some((scrub, scrub.result.as_ref()?))) {
@@ -221,7 +221,7 @@ fn report(scrubs: &[NodeScrub<'_>], clear_warning: bool) -> (CommandOutput, Exit
 }
 
 /// Formats the status line that shows when each node last completed a scrub.
-pub(super) fn summary<'a>(statuses: impl Iterator<Item = &'a wire::NodeStatus>) -> String {
+pub(super) fn format_last_scrub_times<'a>(statuses: impl Iterator<Item = &'a wire::NodeStatus>) -> String {
     let describe = |status: &wire::NodeStatus| {
         let last_scrub_text = match status.integrity.as_ref().map(|integrity| integrity.last_pass_age_ms) {
             None => "not supported".to_owned(),

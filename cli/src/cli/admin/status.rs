@@ -14,11 +14,13 @@ use proto::{Problem, ProblemKind, wire};
 use serde_json::{Value, json};
 
 use super::governors::{certificate_warning, governance_report};
-use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection, as_read_failure, request_node};
+use crate::cli::endpoints::{
+    AdminConnection, Endpoints, LedgerConnection, map_unknown_outcome_to_unreachable, request_node,
+};
 use crate::cli::text::{CommandOutput, format_columns, format_size};
 
 /// The help text that explains the terms in the status output. Scripts parse that output, so the terms cannot change.
-pub(super) const LEGEND: &str = "\
+pub(super) const STATUS_LEGEND: &str = "\
 Terms in the output:
   APPLIED       the last Raft log entry that the node has applied
   LIVE          the number of unspent outputs
@@ -38,8 +40,8 @@ pub(super) async fn request_node_status(
 /// Fetches a node's status. If the cluster is still forming, waits briefly first, because its members and protocol
 /// version are about to change.
 async fn fetch_status_after_formation(endpoints: &Endpoints) -> Result<wire::NodeStatus, Problem> {
-    let status = endpoints.request(request_node_status).await.map_err(as_read_failure)?;
-    if is_repairing(&status) || (status.applied_index > 0 && status.health != Health::Forming.to_string()) {
+    let status = endpoints.request(request_node_status).await.map_err(map_unknown_outcome_to_unreachable)?;
+    if is_repairing(&status) || (status.applied_index > 0 && status.health != Health::FormingCluster.to_string()) {
         return Ok(status);
     }
     // Wait for the cluster to form by sending a linearizable read, which blocks until the cluster has formed. Ignore a
@@ -55,7 +57,7 @@ pub(super) fn is_repairing(status: &wire::NodeStatus) -> bool {
 }
 
 /// Reports the status of the contacted node and of every member that it knows.
-pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Problem> {
+pub(super) async fn fetch_status_output(endpoints: &Endpoints) -> Result<CommandOutput, Problem> {
     let contacted_status = fetch_status_after_formation(endpoints).await?;
     let contacted_node = &contacted_status;
     let access =
@@ -136,7 +138,7 @@ pub(super) async fn fetch_member_status(
 
 /// Fetches the status of all cluster members, and returns it as JSON.
 pub(crate) async fn status_json(endpoints: &Endpoints) -> Result<Value, Problem> {
-    status(endpoints).await.map(|output| output.json)
+    fetch_status_output(endpoints).await.map(|output| output.json)
 }
 
 fn placeholder_member(status: &wire::NodeStatus) -> wire::Member {
@@ -200,7 +202,10 @@ fn status_text(
     for warning in warnings.into_iter().chain(&shortages) {
         text.push_str(&format!("\n\nWARNING: {warning}"));
     }
-    text.push_str(&format!("\n\n{}", super::scrub::summary(statuses.iter().flat_map(|(_, status)| status))));
+    text.push_str(&format!(
+        "\n\n{}",
+        super::scrub::format_last_scrub_times(statuses.iter().flat_map(|(_, status)| status))
+    ));
     for status in statuses.iter().flat_map(|(_, status)| status).filter(|status| !status.round_trips.is_empty()) {
         let describe =
             |it: &wire::RoundTrip| format!("{}.{} ms to node {}", it.micros / 1_000, it.micros / 100 % 10, it.node);
@@ -214,7 +219,7 @@ fn status_text(
         contacted_node.keep_history_ms.map(|keep| humantime::format_duration(Duration::from_millis(keep)).to_string());
     let retention = retention.unwrap_or("ever".to_owned());
     text.push_str(&format!("\n\nhistory: from batch {}, kept for {retention}", contacted_node.earliest_batch));
-    text.push_str(&format!("\nreferences: {}", references_text(contacted_node)));
+    text.push_str(&format!("\nreferences: {}", reference_retention_text(contacted_node)));
     text.extend(pruning_text(contacted_node).map(|pruning| format!("\npruning: {pruning}")));
     text.push_str(match contacted_node.is_private {
         true => "\nprivate: a party can read only the data that involves it",
@@ -282,7 +287,7 @@ fn pruning_text(status: &wire::NodeStatus) -> Option<String> {
 }
 
 /// Describes how long references are retained, and the batch before which they were pruned.
-fn references_text(status: &wire::NodeStatus) -> String {
+fn reference_retention_text(status: &wire::NodeStatus) -> String {
     let period = match status.keep_references_ms.zip(status.keep_history_ms) {
         _ if status.protocol < u32::from(Protocol::REFERENCES.number()) => {
             format!(
@@ -303,13 +308,19 @@ fn references_text(status: &wire::NodeStatus) -> String {
 /// Formats the status line that shows whether the protection against unknown peers and rolled-back disks is active, and
 /// since which batch.
 fn peer_protection_text(status: &wire::NodeStatus) -> String {
-    const LABEL: &str = "guards against strangers and old disks";
+    const PEER_PROTECTION_LABEL: &str = "guards against strangers and old disks";
     match status.incarnation_first_batch {
         0 if status.protocol >= u32::from(Protocol::REGISTRY.number()) => {
-            format!("{LABEL}: in force once there is a leader")
+            format!("{PEER_PROTECTION_LABEL}: in force once there is a leader")
         }
-        0 => format!("{LABEL}: NOT in force before protocol {} (`seriatim admin raise-protocol`)", Protocol::REGISTRY),
-        batch => format!("{LABEL}: in force from batch {batch}, incarnation {}", hex::encode(&status.incarnation)),
+        0 => format!(
+            "{PEER_PROTECTION_LABEL}: NOT in force before protocol {} (`seriatim admin raise-protocol`)",
+            Protocol::REGISTRY
+        ),
+        batch => format!(
+            "{PEER_PROTECTION_LABEL}: in force from batch {batch}, incarnation {}",
+            hex::encode(&status.incarnation)
+        ),
     }
 }
 
@@ -371,7 +382,7 @@ fn protocol_text(status: &wire::NodeStatus) -> String {
     }
 }
 
-pub(super) async fn members(endpoints: &Endpoints) -> Result<CommandOutput, Problem> {
+pub(super) async fn list_members(endpoints: &Endpoints) -> Result<CommandOutput, Problem> {
     let status = fetch_status_after_formation(endpoints).await?;
     let mut table = vec![["NODE", "VOTES", "LEADS", "ADDRESS", "HTTP", "KEY"].map(str::to_owned).to_vec()];
     for member in &status.members {

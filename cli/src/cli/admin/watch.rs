@@ -15,7 +15,9 @@ use seams::saturating;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::status::request_node_status;
-use crate::cli::endpoints::{AdminConnection, Endpoints, as_read_failure, command_error, request_node};
+use crate::cli::endpoints::{
+    AdminConnection, Endpoints, command_error, map_unknown_outcome_to_unreachable, request_node,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for one node's status. An unresponsive node delays each screen refresh by this long.
@@ -24,15 +26,15 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// other members.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(6);
 const RATE_SAMPLES_MAX: usize = 40;
-const EVENTS_MAX: usize = 4;
+const DISPLAYED_EVENTS_MAX: usize = 4;
 
 #[derive(Default)]
 struct ClusterView {
-    ledger: Option<ClusterId>,
+    ledger_id: Option<ClusterId>,
     incarnation: Option<Vec<u8>>,
     members: Vec<wire::Member>,
     /// The status of each member that responded to the last poll, by node id.
-    statuses: BTreeMap<u64, wire::NodeStatus>,
+    statuses_by_node: BTreeMap<u64, wire::NodeStatus>,
     /// The ids of the members that have responded to a direct request at least once. Other members may be reachable
     /// only on an internal network.
     directly_reachable_nodes: BTreeSet<u64>,
@@ -40,16 +42,16 @@ struct ClusterView {
     last_transaction_count_sample: Option<(Instant, u64)>,
     /// Transactions per second, oldest first.
     transaction_rates: VecDeque<u64>,
-    events: VecDeque<String>,
+    recent_event_lines: VecDeque<String>,
 }
 
 pub(super) async fn run(endpoints: &Endpoints, as_json: bool) -> anyhow::Result<ExitCode> {
     let initial_status = endpoints
         .request(request_node_status)
         .await
-        .map_err(|problem| command_error(&as_read_failure(problem), as_json))?;
+        .map_err(|problem| command_error(&map_unknown_outcome_to_unreachable(problem), as_json))?;
     let mut view = ClusterView {
-        ledger: decode_head(&initial_status).map(|head| head.cluster),
+        ledger_id: decode_head(&initial_status).map(|head| head.cluster),
         members: initial_status.members,
         ..ClusterView::default()
     };
@@ -82,7 +84,7 @@ impl ClusterView {
         };
         let (mut statuses, mut relay) = (BTreeMap::new(), None);
         for (address, status) in join_all(addresses.into_iter().map(send)).await.into_iter().flatten() {
-            if decode_head(&status).is_none_or(|head| *self.ledger.get_or_insert(head.cluster) == head.cluster) {
+            if decode_head(&status).is_none_or(|head| *self.ledger_id.get_or_insert(head.cluster) == head.cluster) {
                 // Mark a member as directly reachable only if it responded at its own address, because a load balancer
                 // may route the next request to another node.
                 self.directly_reachable_nodes
@@ -105,13 +107,13 @@ impl ClusterView {
     }
 
     fn update(&mut self, statuses: BTreeMap<u64, wire::NodeStatus>) {
-        let (leader, before) = (self.leader(), std::mem::replace(&mut self.statuses, statuses));
+        let (leader, before) = (self.leader(), std::mem::replace(&mut self.statuses_by_node, statuses));
         let outage_events = before
             .keys()
-            .filter(|node| !self.statuses.contains_key(node))
+            .filter(|node| !self.statuses_by_node.contains_key(node))
             .map(|node| format!("node {node} stopped responding"));
         let recovery_events = self
-            .statuses
+            .statuses_by_node
             .keys()
             .filter(|node| !before.contains_key(node))
             .map(|node| format!("node {node} is responding"));
@@ -123,14 +125,14 @@ impl ClusterView {
         let restore_event = is_restored.then(|| "the ledger was restored or recreated".to_owned());
         if self.last_transaction_count_sample.is_some() {
             let now = humantime::format_rfc3339_seconds(SystemTime::now());
-            self.events.extend(
+            self.recent_event_lines.extend(
                 outage_events
                     .chain(recovery_events)
                     .chain(election_event)
                     .chain(restore_event)
                     .map(|event| format!("{now} {event}")),
             );
-            self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX));
+            self.recent_event_lines.drain(..self.recent_event_lines.len().saturating_sub(DISPLAYED_EVENTS_MAX));
         }
         let Some((members, head)) = self.newest_status().and_then(|it| Some((it.members.clone(), decode_head(it)?)))
         else {
@@ -146,14 +148,15 @@ impl ClusterView {
     }
 
     fn newest_status(&self) -> Option<&wire::NodeStatus> {
-        self.statuses.values().max_by_key(|status| (status.applied_index, status.node == status.leader))
+        self.statuses_by_node.values().max_by_key(|status| (status.applied_index, status.node == status.leader))
     }
 
     /// Returns the id of the node that a majority of the voters report as their leader, if any.
     fn leader(&self) -> Option<u64> {
         let voters = || self.members.iter().filter(|member| member.voter);
-        let follower_count =
-            |leader| voters().filter(|it| self.statuses.get(&it.node).is_some_and(|it| it.leader == leader)).count();
-        self.statuses.keys().copied().find(|node| 2 * follower_count(*node) > voters().count())
+        let follower_count = |leader| {
+            voters().filter(|it| self.statuses_by_node.get(&it.node).is_some_and(|it| it.leader == leader)).count()
+        };
+        self.statuses_by_node.keys().copied().find(|node| 2 * follower_count(*node) > voters().count())
     }
 }

@@ -95,9 +95,9 @@ impl FindArguments {
 
     async fn search(&self, archive: &ArchiveReader) -> anyhow::Result<SearchResult> {
         if let Some(id) = self.id {
-            let transactions = archive.find(&SearchKey::Transaction(id)).await?;
+            let transactions = archive.find_transactions(&SearchKey::Transaction(id)).await?;
             let subjects: BTreeSet<_> =
-                transactions.iter().flat_map(|found| &found.events).map(ProofFile::subject_of).collect();
+                transactions.iter().flat_map(|found| &found.events).map(ProofFile::settlement_id_of).collect();
             if self.proof.is_some() && subjects.is_empty() && !transactions.is_empty() {
                 eprintln!(
                     "warning: the transaction has no reference or terms, so its proof shows only that it committed and was attested. \
@@ -111,7 +111,7 @@ impl FindArguments {
         }
         let (mut settlements, mut uses) = (BTreeMap::new(), Vec::new());
         for reference in self.reference.iter().flat_map(ReferenceForms::all) {
-            for found in archive.find(&SearchKey::Reference(reference.clone())).await? {
+            for found in archive.find_transactions(&SearchKey::Reference(reference.clone())).await? {
                 for event in &found.events {
                     let mut given = event.references.iter().filter(|(_, given)| given == reference);
                     let Some((party, _)) = given.find(|(party, _)| self.of.is_none_or(|of| of == *party)) else {
@@ -120,7 +120,7 @@ impl FindArguments {
                     uses.push(format!("\n  {} in transaction {}", party.address(), event.transaction));
                     // Distinguish payments by transaction id, because a reference can be reused after it is pruned.
                     let payment = event.terms.is_none().then_some(event.transaction);
-                    settlements.insert((ProofFile::subject_of(event), payment), (event.terms, found.clone()));
+                    settlements.insert((ProofFile::settlement_id_of(event), payment), (event.terms, found.clone()));
                 }
             }
         }
@@ -133,7 +133,7 @@ impl FindArguments {
             return Ok(SearchResult { settlement_id: None, transactions: Vec::new() });
         };
         let transactions = match terms {
-            Some(terms) => archive.find(&SearchKey::Terms(terms)).await?,
+            Some(terms) => archive.find_transactions(&SearchKey::Terms(terms)).await?,
             None => vec![found],
         };
         Ok(SearchResult { settlement_id: Some(subject), transactions })
@@ -148,8 +148,8 @@ impl FindArguments {
     ) -> anyhow::Result<(SignedHead, Option<Client>)> {
         let batch = last.head.batch;
         if !self.offline {
-            let client = self.endpoints.client()?.ledger(last.head.cluster).connect()?;
-            match client.coverage(Consistency::Linearizable).await {
+            let client = self.endpoints.client_builder()?.ledger(last.head.cluster).connect()?;
+            match client.proof_coverage(Consistency::Linearizable).await {
                 Ok(coverage) => {
                     ensure!(
                         archive.contents().await?.restrict_to_cluster_history(&coverage).batches.contains(batch),
@@ -185,7 +185,7 @@ impl FindArguments {
                 Some((descriptions, policies)) => view
                     .with_transaction(&last.receipt, Some(&last.transaction))
                     .with_policies(&policies)
-                    .with_descriptions(&descriptions),
+                    .with_asset_descriptions(&descriptions),
                 None => {
                     eprintln!(
                         "warning: the receipt shows only the outcome. To include a transaction under a signing policy, name a running node with --endpoint"
@@ -193,7 +193,7 @@ impl FindArguments {
                     view
                 }
             };
-            save("receipt", file, &format!("{:#}\n", json::to_value(view)))?;
+            write_output_file("receipt", file, &format!("{:#}\n", json::to_value(view)))?;
         }
         let Some(file) = &self.proof else { return Ok(()) };
         let is_settlement = |proof: &TransactionProof| {
@@ -220,7 +220,7 @@ impl FindArguments {
                 "warning: the proof is not fully attested. If the ledger has provers, see `seriatim admin status`"
             );
         }
-        save("proof", file, &proof.to_json())
+        write_output_file("proof", file, &proof.to_json())
     }
 
     fn print(&self, transactions: &[ArchivedTransaction]) {
@@ -270,7 +270,7 @@ async fn fetch_signed_statements(
     Ok(Some((nodes.signed_descriptions(assets).await?, nodes.policy_statements(proofs).await?)))
 }
 
-fn save(kind: &str, file: &Path, content: &str) -> anyhow::Result<()> {
+fn write_output_file(kind: &str, file: &Path, content: &str) -> anyhow::Result<()> {
     std::fs::write(file, content).with_context(|| format!("writing the {kind} to {}", file.display()))?;
     eprintln!("{kind} written to {}", file.display());
     Ok(())

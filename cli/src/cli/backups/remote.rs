@@ -65,7 +65,7 @@ impl BackupNode for RemoteNode {
         &self.address
     }
 
-    async fn report(&self) -> Result<NodeReport, Problem> {
+    async fn fetch_report(&self) -> Result<NodeReport, Problem> {
         let report = async {
             // Check that the node is reachable with a direct RPC, which fails immediately, whereas `Client` would
             // retry.
@@ -77,7 +77,7 @@ impl BackupNode for RemoteNode {
             let members = cluster.members.iter().filter(|member| !member.key.is_empty());
             let members = members.map(|member| (member.node, member.key.to_vec())).collect();
             let identity = ClusterIdentity { incarnation: cluster.incarnation.to_vec(), members };
-            Ok(NodeReport { head, identity, time_ms: cluster.log_time_ms })
+            Ok(NodeReport { head, identity, ledger_time_ms: cluster.log_time_ms })
         };
         let timed_out = |_elapsed| {
             Problem::new(ProblemKind::Timeout, format!("{} did not respond, or cannot reach a majority", self.address))
@@ -94,22 +94,22 @@ impl BackupNode for RemoteNode {
     }
 
     async fn signed_head(&self) -> Result<Option<SignedHead>, Problem> {
-        let batch = self.report().await?.head.batch;
+        let batch = self.fetch_report().await?.head.batch;
         wait_for_majority_signed_head(&self.client(), batch).await
     }
 
-    async fn subtrees(&self, requested: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
+    async fn subtree_hashes(&self, requested: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
         self.client().subtrees(requested).await
     }
 
-    async fn coverage(&self) -> Result<ProofCoverage, Problem> {
-        self.client().coverage(Consistency::Linearizable).await
+    async fn proof_coverage(&self) -> Result<ProofCoverage, Problem> {
+        self.client().proof_coverage(Consistency::Linearizable).await
     }
 
     async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem> {
         // Skip the confirmation RPC if the ledger's pruning does not wait for an archive, or if the batch is already
         // recorded as archived. This also avoids calling older nodes that do not support the RPC.
-        if self.coverage().await?.last_archived_batch.is_none_or(|batch| batch >= request.last_batch) {
+        if self.proof_coverage().await?.last_archived_batch.is_none_or(|batch| batch >= request.last_batch) {
             return Ok(());
         }
         let request = &request;
@@ -126,9 +126,9 @@ impl BackupNode for RemoteNode {
         };
         if batch_attestations.is_empty()
             && client
-                .coverage(Consistency::Local)
+                .proof_coverage(Consistency::Local)
                 .await?
-                .batches_by_prover
+                .proved_batches_by_prover
                 .values()
                 .any(|proved| proved.last() > Some(batch))
         {

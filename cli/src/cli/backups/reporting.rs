@@ -25,17 +25,17 @@ pub(super) struct BackupStatusReporter {
 impl BackupStatusReporter {
     pub(super) async fn run(&self) -> Infallible {
         loop {
-            tokio::join!(self.report(), sleep(BACKUP_REPORT_INTERVAL));
+            tokio::join!(self.send_report(), sleep(BACKUP_REPORT_INTERVAL));
         }
     }
 
     /// Sends the backup status to every node. Failures are ignored, because a node may be down or too old to accept
     /// reports.
-    pub(super) async fn report(&self) {
+    pub(super) async fn send_report(&self) {
         let (metrics, contents) = (*self.metrics.borrow(), self.repository_report.borrow().clone());
         let report = &wire::BackupReport {
             incarnation: metrics.incarnation.map(|bytes| bytes.to_vec().into()).unwrap_or_default(),
-            complete_until_ms: duration_to_millis(metrics.log_backup_time),
+            complete_until_ms: duration_to_millis(metrics.last_log_backup_started_at),
             batch: metrics.last_batch,
             health: self.health.as_ref().map(|health| health_details(&health.report(), self.access.tls.as_ref())),
             age_ms: 0,

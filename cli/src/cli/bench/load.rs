@@ -8,7 +8,7 @@ use ::bench::html::render_load_report;
 use ::bench::load::{ArrivalModel, LoadOptions};
 use ::bench::schedule::ArrivalSchedule;
 use ::bench::signers::Algorithm;
-use ::bench::trade::{SettlementSteps, TradeOptions};
+use ::bench::trade::{TradeOptions, TransactionsPerSettlement};
 use anyhow::Context as _;
 use clap::value_parser;
 use client::Access;
@@ -23,9 +23,9 @@ use crate::cli::{output, parsers, random_run_id};
 ///
 /// The default is one pair for each transaction scheduled per second. Too few pairs would limit the rate, and funding
 /// too many would take longer than the benchmark.
-const DEFAULT_PAIR_BOUNDS: (u32, u32) = (64, 8_192);
+const DEFAULT_TRADING_PAIR_COUNT_BOUNDS: (u32, u32) = (64, 8_192);
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Without --endpoints, the load runs on a temporary cluster. At the end, the state is audited against every node's history.
 
 Closed loop (--in-flight): every pair of parties settles again as soon as it has settled. This shows the cluster's capacity.
@@ -52,7 +52,7 @@ Examples:
 
 /// Measure settlements between many pairs of parties.
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub(crate) struct LoadArguments {
     /// How long to measure, in seconds
     #[arg(long, default_value_t = 20, value_parser = parsers::seconds_parser(1..=86_400))]
@@ -129,28 +129,28 @@ pub(crate) struct LoadArguments {
 }
 
 pub(crate) async fn run(arguments: LoadArguments) -> anyhow::Result<ExitCode> {
-    let target = arguments.target()?;
+    let target = arguments.target_cluster()?;
     if let TargetCluster::Temporary { node_count: nodes, validator_count: validators, .. } = &target {
         eprintln!("Starting a cluster (nodes: {nodes}, validators: {validators})");
     }
     let run_options = RunOptions { should_audit: !arguments.no_audit, should_show_progress: true };
     let mut report = run::run(&target, arguments.load_options()?, run_options).await?;
     "bench load".clone_into(&mut report.workload);
-    report.settings = arguments.settings();
+    report.settings = arguments.settings_by_flag();
     output::emit_report(&report, None, arguments.output.json)?;
     arguments.output.write(&report.to_json(), || render_load_report(&report))?;
     Ok(if report.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 impl LoadArguments {
-    fn target(&self) -> anyhow::Result<TargetCluster> {
+    fn target_cluster(&self) -> anyhow::Result<TargetCluster> {
         let Self { nodes, validators, provers, tls, governors, private, cpu_quota, .. } = *self;
         if self.endpoints.is_empty() {
             return Ok(TargetCluster::Temporary {
                 node_count: nodes,
                 validator_count: validators,
                 prover_count: provers,
-                tls: tls || private,
+                uses_tls: tls || private,
                 has_governors: governors,
                 is_private: private,
                 cpu_quota_percent: cpu_quota,
@@ -175,10 +175,10 @@ impl LoadArguments {
             arrival_model: arrivals,
             trade: TradeOptions {
                 pair_count: usize::try_from(self.pair_count())?,
-                steps: if self.one_transaction {
-                    SettlementSteps::OneTransaction
+                transactions_per_settlement: if self.one_transaction {
+                    TransactionsPerSettlement::OneTransaction
                 } else {
-                    SettlementSteps::TwoTransactions
+                    TransactionsPerSettlement::TwoTransactions
                 },
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
                 has_hot_party: self.hot,
@@ -192,7 +192,7 @@ impl LoadArguments {
             signs_observed_head: self.sign_observed_head,
             preloaded_output_count: self.live_outputs,
             preloaded_policy_count: self.idle_policies,
-            warm_up: Duration::from_secs(self.warm_up),
+            warm_up_duration: Duration::from_secs(self.warm_up),
             duration: Duration::from_secs(self.duration),
         })
     }
@@ -203,7 +203,7 @@ impl LoadArguments {
     }
 
     /// Returns the benchmark's settings for the report, keyed by command-line flag.
-    fn settings(&self) -> BTreeMap<String, String> {
+    fn settings_by_flag(&self) -> BTreeMap<String, String> {
         let loop_flag = match self.rate {
             Some(rate) => vec![("rate", rate.to_string()), ("pairs", self.pair_count().to_string())],
             None => vec![("in-flight", self.in_flight.to_string())],
@@ -228,7 +228,7 @@ impl LoadArguments {
             .chain(self.policies.clone().map(|algorithm| ("policies", algorithm)))
             .chain((self.idle_policies > 0).then(|| ("idle-policies", self.idle_policies.to_string())))
             .chain(self.sign_observed_head.then(|| ("sign-observed-head", true.to_string())))
-            .chain(self.topology.flags())
+            .chain(self.topology.command_line_flags())
             .map(|(name, value)| (name.to_owned(), value))
             .collect()
     }
@@ -248,5 +248,5 @@ fn parse_cpu_percent(text: &str) -> Result<u16, &'static str> {
 pub fn pairs_for_rate(settlements_per_second: u32, settlements_per_transaction: u16) -> u32 {
     settlements_per_second
         .div_ceil(u32::from(settlements_per_transaction))
-        .clamp(DEFAULT_PAIR_BOUNDS.0, DEFAULT_PAIR_BOUNDS.1)
+        .clamp(DEFAULT_TRADING_PAIR_COUNT_BOUNDS.0, DEFAULT_TRADING_PAIR_COUNT_BOUNDS.1)
 }

@@ -19,7 +19,8 @@ pub(crate) struct RelayArguments {
 /// Prints the relay's ports, then forwards traffic until the process is stopped.
 pub(super) async fn run(arguments: RelayArguments) -> anyhow::Result<ExitCode> {
     let (mut relay, loopback) = (Relay::new(arguments.topology), |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let mut open = |site| relay.forward(loopback(0), loopback(arguments.port), site).context("opening a loopback port");
+    let mut open =
+        |site| relay.start_forwarding(loopback(0), loopback(arguments.port), site).context("opening a loopback port");
     println!("{}", serde_json::json!({ "ports": [open(1)?.port(), open(2)?.port()] }));
     std::future::pending().await
 }

@@ -7,7 +7,7 @@ use ::bench::audit::{ExpectedState, audit};
 use ::bench::load::{LoadObserver, LoadOptions};
 use ::bench::meter::Meter;
 use ::bench::processes::MonitoredProcess;
-use ::bench::proofs::{AttestationTimes, audit_proofs};
+use ::bench::proofs::{AttestationArrivalTimes, audit_proofs};
 use ::bench::report::Report;
 use client::Access;
 use launcher::{LocalCluster, LocalClusterOptions, Topology, count_healthy_validators};
@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::stages::{self, MetricSources};
+use super::stages::{self, NamedMetricsEndpoints};
 use crate::cli::demo::per_node_clients;
 use crate::cli::{progress, view};
 
@@ -32,7 +32,7 @@ pub enum TargetCluster {
         /// Number of prover processes.
         prover_count: u8,
         /// Whether connections use TLS.
-        tls: bool,
+        uses_tls: bool,
         /// Whether the cluster has governors and requires two validator certificates.
         has_governors: bool,
         /// Whether the ledger is private.
@@ -66,7 +66,7 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
                 nodes,
                 nodes,
                 &[MonitoredProcess::load_generator()],
-                stages::running_cluster_sources(nodes).await,
+                stages::running_cluster_metrics_endpoints(nodes).await,
                 load,
                 run_options,
             )
@@ -76,7 +76,7 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
             node_count: nodes,
             validator_count: validators,
             prover_count: provers,
-            tls,
+            uses_tls: tls,
             has_governors: governors,
             is_private: private,
             cpu_quota_percent: cpu_quota,
@@ -86,10 +86,10 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
                 node_count: usize::from(*nodes),
                 validator_count: usize::from(*validators),
                 prover_count: usize::from(*provers),
-                name: "bench".to_owned(),
+                ledger_name: "bench".to_owned(),
                 prefers_default_ports: false,
                 directory: None,
-                tls: *tls,
+                uses_tls: *tls,
             };
             let mut cluster = LocalCluster::start_across_sites(&options, topology).await?;
             if *private {
@@ -103,9 +103,9 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
             }
             let mut monitored_processes = cluster.monitored_processes();
             monitored_processes.push(MonitoredProcess::load_generator());
-            let arrivals = AttestationTimes::default();
+            let arrivals = AttestationArrivalTimes::default();
             let client = cluster.client()?;
-            let attestation_watcher = tokio::spawn(arrivals.clone().watch(client.clone()));
+            let attestation_watcher = tokio::spawn(arrivals.clone().record_arrivals(client.clone()));
             let mut gateways = cluster.access();
             if topology.is_emulated() {
                 // Connect the clients only to the first node, which is at the same emulated network site as the
@@ -116,7 +116,7 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
                 &cluster.access(),
                 &gateways,
                 &monitored_processes,
-                stages::local_cluster_sources(&cluster),
+                stages::local_cluster_metrics_endpoints(&cluster),
                 load,
                 run_options,
             )
@@ -143,20 +143,20 @@ async fn run_against_cluster(
     nodes: &Access,
     gateways: &Access,
     monitored: &[MonitoredProcess],
-    sources: MetricSources,
+    sources: NamedMetricsEndpoints,
     load: LoadOptions,
     run_options: RunOptions,
 ) -> anyhow::Result<Report> {
     let meter = Arc::new(Meter::default());
     let mut report =
-        Report { audit_skipped: !run_options.should_audit, quick_build: bench::IS_QUICK_BUILD, ..Report::default() };
+        Report { audit_skipped: !run_options.should_audit, quick_build: bench::IS_DEBUG_BUILD, ..Report::default() };
     report.nodes = u64::try_from(nodes.addresses.len())?;
     report.validators = count_healthy_validators(nodes).await;
-    let display = RunDisplay::new(nodes, &meter, load.warm_up + load.duration, run_options);
-    let (warm_up, duration) = (load.warm_up, load.duration);
+    let display = LoadProgressReporter::new(nodes, &meter, load.warm_up_duration + load.duration, run_options);
+    let (warm_up, duration) = (load.warm_up_duration, load.duration);
     let stage_sampler = async {
         display.load_started.notified().await;
-        Ok(stages::sample(nodes.clone(), sources, Instant::now() + warm_up, duration).await)
+        Ok(stages::sample_stage_times(nodes.clone(), sources, Instant::now() + warm_up, duration).await)
     };
     let load_summary = tokio::try_join!(
         Box::pin(load.run(gateways, monitored, &meter, &display, &mut report)),
@@ -181,7 +181,7 @@ async fn run_against_cluster(
 }
 
 /// Displays the progress of a running load benchmark in the terminal.
-struct RunDisplay {
+struct LoadProgressReporter {
     nodes: Access,
     meter: Arc<Meter>,
     duration: Duration,
@@ -196,7 +196,7 @@ struct ProgressDisplay {
     cluster_view_task: Option<JoinHandle<()>>,
 }
 
-impl RunDisplay {
+impl LoadProgressReporter {
     fn new(nodes: &Access, meter: &Arc<Meter>, duration: Duration, run_options: RunOptions) -> Self {
         let (nodes, meter) = (nodes.clone(), Arc::clone(meter));
         Self { nodes, meter, duration, run_options, progress_display: Mutex::default(), load_started: Notify::new() }
@@ -208,7 +208,7 @@ impl RunDisplay {
     }
 }
 
-impl LoadObserver for RunDisplay {
+impl LoadObserver for LoadProgressReporter {
     fn on_preload_progress(&self, item_kind: &'static str, created: u64, total: u64) {
         let mut progress_display = self.progress_display.lock();
         let bar = progress_display.preload_bar.get_or_insert_with(|| progress::new_bar("Preloading", item_kind));
@@ -230,7 +230,7 @@ impl LoadObserver for RunDisplay {
         let mut progress_display = self.progress_display.lock();
         if self.run_options.should_show_progress {
             eprintln!("Settling for {} s", self.duration.as_secs());
-            let view = view::draw(self.nodes.clone(), Arc::clone(&self.meter), Some(self.duration));
+            let view = view::draw_cluster_view(self.nodes.clone(), Arc::clone(&self.meter), Some(self.duration));
             progress_display.cluster_view_task = Some(tokio::spawn(view));
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ::bench::stages::{PERIOD_SECONDS, StageTimesByProcess, parse};
+use ::bench::stages::{SAMPLE_PERIOD_SECONDS, StageTimesByProcess, parse_stage_times};
 use client::Access;
 use futures::future::join_all;
 use launcher::LocalCluster;
@@ -16,9 +16,9 @@ use crate::cli::http::{ServerTrust, get};
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The name and HTTP address of each process whose metrics are sampled.
-pub(super) type MetricSources = Vec<(String, String)>;
+pub(super) type NamedMetricsEndpoints = Vec<(String, String)>;
 
-pub(super) fn local_cluster_sources(cluster: &LocalCluster) -> MetricSources {
+pub(super) fn local_cluster_metrics_endpoints(cluster: &LocalCluster) -> NamedMetricsEndpoints {
     let roles = [
         ("node", cluster.http_endpoints()),
         ("validator", cluster.validator_http_endpoints()),
@@ -31,7 +31,7 @@ pub(super) fn local_cluster_sources(cluster: &LocalCluster) -> MetricSources {
 }
 
 /// Returns the names and HTTP addresses of the cluster's members, according to the first node that responds.
-pub(super) async fn running_cluster_sources(nodes: &Access) -> MetricSources {
+pub(super) async fn running_cluster_metrics_endpoints(nodes: &Access) -> NamedMetricsEndpoints {
     let send = |mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await };
     for address in &nodes.addresses {
         if let Ok(Ok(cluster)) =
@@ -44,9 +44,9 @@ pub(super) async fn running_cluster_sources(nodes: &Access) -> MetricSources {
 }
 
 /// Samples every process's pipeline stage metrics at `begin`, after each minute, and at the end of `duration`.
-pub(super) async fn sample(
+pub(super) async fn sample_stage_times(
     access: Access,
-    sources: MetricSources,
+    sources: NamedMetricsEndpoints,
     begin: Instant,
     duration: Duration,
 ) -> Vec<StageTimesByProcess> {
@@ -54,10 +54,10 @@ pub(super) async fn sample(
     let read = |(name, address): (String, String)| async move {
         let (_, body) =
             timeout_excluding_lookup(&address, READ_TIMEOUT, get(trust, &address, "/metrics")).await.ok()?.ok()?;
-        Some((name, parse(std::str::from_utf8(&body).ok()?)?))
+        Some((name, parse_stage_times(std::str::from_utf8(&body).ok()?)?))
     };
     let mut samples = Vec::new();
-    for offset in (0..duration.as_secs()).step_by(PERIOD_SECONDS).map(Duration::from_secs).chain([duration]) {
+    for offset in (0..duration.as_secs()).step_by(SAMPLE_PERIOD_SECONDS).map(Duration::from_secs).chain([duration]) {
         sleep_until(begin + offset).await;
         samples.push(join_all(sources.clone().into_iter().map(read)).await.into_iter().flatten().collect());
     }

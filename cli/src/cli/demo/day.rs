@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cli::{progress, signals};
 use desk_client::DeskClient;
-use plan::{ASSETS, DEPOSITORY, DayPlan, FIRMS};
+use plan::{ASSET_DEFINITIONS, DEPOSITORY, DayPlan, FIRMS};
 
 /// The number of instructions sent in each request.
 const INSTRUCTIONS_PER_REQUEST: usize = 200;
@@ -23,7 +23,7 @@ const INSTRUCTIONS_PER_REQUEST: usize = 200;
 const DESK_KILL_DELAY: Duration = Duration::from_millis(300);
 /// How long the desk's daily totals must stay unchanged before settlement is considered finished. The period is longer
 /// than the desk takes to net queued instructions.
-const IDLE_PERIOD: Duration = Duration::from_secs(6);
+const DESK_IDLE_THRESHOLD: Duration = Duration::from_secs(6);
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// Simulate a settlement day among ten firms with limited liquidity, then serve the web UI
@@ -63,7 +63,7 @@ struct DayReport {
 }
 
 pub(super) async fn run(arguments: &DayArguments) -> anyhow::Result<ExitCode> {
-    let mut stop_signal = std::pin::pin!(signals::stop_requested(false));
+    let mut stop_signal = std::pin::pin!(signals::wait_for_stop_request(false));
     let (cluster, report) = tokio::select! {
         finished = Box::pin(simulate_day(arguments)) => finished?,
         // Cancelling the demo stops and removes its cluster.
@@ -72,7 +72,7 @@ pub(super) async fn run(arguments: &DayArguments) -> anyhow::Result<ExitCode> {
     if arguments.json {
         println!("{}", json!(report));
     } else {
-        print(&report);
+        print_day_report(&report);
     }
     if !arguments.exit {
         eprintln!("\nPress Ctrl-C to stop the demo and delete its data. Open {}", report.page);
@@ -89,10 +89,10 @@ async fn simulate_day(arguments: &DayArguments) -> anyhow::Result<(LocalCluster,
         node_count: 3,
         validator_count: 1,
         prover_count: 1,
-        name,
+        ledger_name: name,
         prefers_default_ports: false,
         directory,
-        tls: false,
+        uses_tls: false,
     };
     let mut cluster = LocalCluster::start(&options).await?;
     let local_desk = cluster.start_desk().await?;
@@ -123,7 +123,7 @@ async fn simulate_day(arguments: &DayArguments) -> anyhow::Result<(LocalCluster,
     bar.finish_and_clear();
     let morning_totals = wait_until_idle(&desk, "Morning: settling with limited funds").await?;
 
-    let leader = cluster.leader().await.ok_or_else(|| anyhow::anyhow!("no leader was found to kill"))?;
+    let leader = cluster.leader_index().await.ok_or_else(|| anyhow::anyhow!("no leader was found to kill"))?;
     desk.post_all("settlements", plan.funding_instructions(true)).await?;
     cluster.kill_node(leader).await;
     faults.push(format!("node {} (leader) was killed with SIGKILL while trades settled", leader + 1));
@@ -145,7 +145,7 @@ async fn create_firms_and_assets(desk: &DeskClient) -> anyhow::Result<DeskClient
     for name in FIRMS.into_iter().chain([DEPOSITORY]) {
         desk.post("parties", &json!({ "name": name })).await?;
     }
-    for (symbol, name, decimals) in ASSETS {
+    for (symbol, name, decimals) in ASSET_DEFINITIONS {
         desk.post("assets", &json!({ "issuer": DEPOSITORY, "symbol": symbol, "name": name, "decimals": decimals }))
             .await?;
     }
@@ -158,12 +158,12 @@ async fn create_firms_and_assets(desk: &DeskClient) -> anyhow::Result<DeskClient
 async fn wait_until_idle(desk: &DeskClient, progress_label: &'static str) -> anyhow::Result<Value> {
     let (bar, mut totals, mut changed_at) =
         (progress::new_bar(progress_label, "instructions"), Value::Null, Instant::now());
-    while changed_at.elapsed() < IDLE_PERIOD {
+    while changed_at.elapsed() < DESK_IDLE_THRESHOLD {
         sleep(POLL_PAUSE).await;
         let latest = desk.get("day").await?;
-        if latest != totals || count_in_state(&latest, "settling") > 0 {
-            bar.set_length(state_counts(&latest).map(|(_, instructions, _)| instructions).sum());
-            bar.set_position(count_in_state(&latest, "settled"));
+        if latest != totals || count_instructions_in_state(&latest, "settling") > 0 {
+            bar.set_length(instruction_counts_per_state(&latest).map(|(_, instructions, _)| instructions).sum());
+            bar.set_position(count_instructions_in_state(&latest, "settled"));
             (totals, changed_at) = (latest, Instant::now());
         }
     }
@@ -173,26 +173,33 @@ async fn wait_until_idle(desk: &DeskClient, progress_label: &'static str) -> any
 
 /// Iterates over the desk's daily totals, yielding `(state, instruction count, matched instruction count)` for each
 /// instruction state.
-fn state_counts(totals: &Value) -> impl Iterator<Item = (&str, u64, u64)> {
+fn instruction_counts_per_state(totals: &Value) -> impl Iterator<Item = (&str, u64, u64)> {
     totals["states"].as_array().into_iter().flatten().map(|sum| {
         let number = |field: &str| sum[field].as_u64().unwrap_or_default();
         (sum["state"].as_str().unwrap_or_default(), number("instructions"), number("matched"))
     })
 }
 
-fn count_in_state(totals: &Value, state_name: &str) -> u64 {
-    state_counts(totals).filter(|(state, ..)| *state == state_name).map(|(_, instructions, _)| instructions).sum()
+fn count_instructions_in_state(totals: &Value, state_name: &str) -> u64 {
+    instruction_counts_per_state(totals)
+        .filter(|(state, ..)| *state == state_name)
+        .map(|(_, instructions, _)| instructions)
+        .sum()
 }
 
-fn print(report: &DayReport) {
+fn print_day_report(report: &DayReport) {
     let DayReport { trades, morning, evening, .. } = report;
-    let matched = state_counts(evening).map(|(.., matched)| matched).sum::<u64>() / 2;
+    let matched = instruction_counts_per_state(evening).map(|(.., matched)| matched).sum::<u64>() / 2;
     println!("\n{trades} trades among {} firms, of which {matched} have matched\n", FIRMS.len());
     println!("{:<22}{:>12}{:>12}", "instructions", "before noon", "evening");
-    for (state, instructions, _) in
-        state_counts(evening).filter(|(state, it, _)| it + count_in_state(morning, state) > 0)
+    for (state, instructions, _) in instruction_counts_per_state(evening)
+        .filter(|(state, it, _)| it + count_instructions_in_state(morning, state) > 0)
     {
-        println!("{:<22}{:>12}{instructions:>12}", state.replace('_', " "), count_in_state(morning, state));
+        println!(
+            "{:<22}{:>12}{instructions:>12}",
+            state.replace('_', " "),
+            count_instructions_in_state(morning, state)
+        );
     }
     let [early, late] = [morning, evening].map(|totals| totals["netted"]["instructions"].to_string());
     println!("{:<22}{early:>12}{late:>12}\n", "  of these by netting");

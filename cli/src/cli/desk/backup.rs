@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use indicatif::BinaryBytes;
-use service::settings::read_file;
+use service::settings::read_settings_file;
 
 use super::{DEFAULT_DATA_DIR, DeskSettings};
 use crate::cli::progress;
@@ -48,7 +48,7 @@ pub(super) struct DeskBackupArgs {
 impl DeskBackupArgs {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         let Self { target, config, data_dir, keys, address_book, token_file, json } = self;
-        let file: DeskSettings = config.as_deref().map(read_file).transpose()?.unwrap_or_default();
+        let file: DeskSettings = config.as_deref().map(read_settings_file).transpose()?.unwrap_or_default();
         let data_dir = data_dir.or(file.data_dir).unwrap_or_else(|| DEFAULT_DATA_DIR.into());
         let locations = desk_engine::DeskLocations {
             key_directory: keys.or(file.keys),

@@ -20,7 +20,7 @@ pub(super) const KEY_DIRECTORY: &str = "data/desk/keys";
 /// The path to which the trust file is copied, so that it remains available after a temporary ledger is deleted.
 const TRUST_FILE_PATH: &str = "data/dev-trust.toml";
 /// The name of each example party, and the symbol of the asset that the party issues.
-const PARTIES: [(&str, &str); 2] = [("alice", "USD"), ("bob", "BOND")];
+const PARTY_NAMES_AND_ASSET_SYMBOLS: [(&str, &str); 2] = [("alice", "USD"), ("bob", "BOND")];
 
 /// Creates the example parties' missing keys before a new desk starts, and returns the key directory. A desk reads keys
 /// only at start-up, so it would miss keys that a concurrent `seriatim dev` created later.
@@ -28,7 +28,7 @@ pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
     let keys = KeyDirectory(std::path::absolute(KEY_DIRECTORY)?);
     // Create keys only for a new desk, so that an existing desk can detect a lost key.
     if !cluster.desk_directory().exists() {
-        for (name, _) in PARTIES {
+        for (name, _) in PARTY_NAMES_AND_ASSET_SYMBOLS {
             rename_stale_party_file(&keys.0.join(format!("{name}.party")))?;
             match keys.create(name) {
                 Ok(_) | Err(DeskFault::InUse(_)) => {}
@@ -59,7 +59,7 @@ fn rename_stale_party_file(path: &Path) -> anyhow::Result<()> {
 /// Adds the example parties and assets to the wallet's address book, preserving the user's other entries.
 fn write_address_book() -> anyhow::Result<()> {
     let (path, mut book) = (Path::new(KEY_DIRECTORY).join(AddressBook::FILE), AddressBook::default());
-    for (name, symbol) in PARTIES {
+    for (name, symbol) in PARTY_NAMES_AND_ASSET_SYMBOLS {
         let issuer = PartyFile::open(&Path::new(KEY_DIRECTORY).join(format!("{name}.key")))?.party;
         book.name_party(name, issuer)?;
         book.name_asset(AssetType { issuer, symbol: symbol.parse()? })?;

@@ -19,7 +19,7 @@ use crate::cli::admin::membership_commands;
 
 /// How long before its expiry a TLS certificate is due for renewal. Within this period, `seriatim doctor` reports the
 /// certificate and `seriatim init` renews it. Running processes warn only during the second half.
-pub(in crate::cli) const RENEWAL_PERIOD: Duration = Duration::from_secs(30 * 86_400);
+pub(in crate::cli) const CERTIFICATE_RENEWAL_LEAD_TIME: Duration = Duration::from_secs(30 * 86_400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -51,15 +51,15 @@ pub(in crate::cli) enum Check {
 }
 
 pub(super) struct CheckInputs<'a> {
-    pub(super) state: &'a ClusterState,
+    pub(super) cluster_state: &'a ClusterState,
     /// The certificates on this machine, with their expiry. `None` marks an unusable certificate.
-    pub(super) certificates: &'a [(String, Option<SystemTime>)],
+    pub(super) certificate_expiries: &'a [(String, Option<SystemTime>)],
     /// The number of voters in `deployment.toml`, or 0 if there is no deployment directory.
     pub(super) planned_voter_count: usize,
     pub(super) deployment: Option<&'a crate::cli::init::Deployment>,
-    pub(super) repository: &'a RepositoryInspection,
+    pub(super) repository_inspection: &'a RepositoryInspection,
     /// The path of the offline copy of the backup key, if available.
-    pub(super) offline_key: Option<&'a Path>,
+    pub(super) offline_backup_key_file: Option<&'a Path>,
     pub(super) now: SystemTime,
 }
 
@@ -102,26 +102,26 @@ impl Check {
 
     pub(super) fn run(self, inputs: &CheckInputs<'_>) -> CheckResult {
         let mut outcome = match self {
-            Self::Tls => check_tls(inputs.state),
-            Self::StolenKey => check_stolen_key(inputs.state),
+            Self::Tls => check_tls(inputs.cluster_state),
+            Self::StolenKey => check_stolen_key(inputs.cluster_state),
             Self::Certificates => check_certificates(inputs),
             Self::Backup => backups::check_backup(inputs),
-            Self::Attestation => provers::check_attestation(inputs.state),
+            Self::Attestation => provers::check_attestation(inputs.cluster_state),
             Self::FaultTolerance => check_fault_tolerance(inputs),
-            Self::Retention => check_retention(inputs.state),
-            Self::Health => check_health(inputs.state),
+            Self::Retention => check_retention(inputs.cluster_state),
+            Self::Health => check_health(inputs.cluster_state),
             Self::Archive => backups::check_archive(inputs),
             Self::OfflineKey => backups::check_offline_key(inputs),
-            Self::ProverRecovery => provers::check_recovery(inputs.state),
+            Self::ProverRecovery => provers::check_prover_recovery_sources(inputs.cluster_state),
             Self::Deployment => deployment::check_deployment(inputs),
         };
-        self.add_conditions(inputs.state, &mut outcome);
+        self.add_health_condition_findings(inputs.cluster_state, &mut outcome);
         outcome
     }
 
     /// Returns the `seriatim doctor` check that reports the node health condition `name`. Returns `None` if a check
     /// already detects that problem by itself, to avoid a duplicate finding.
-    fn for_condition(name: &str) -> Option<Self> {
+    fn for_health_condition(name: &str) -> Option<Self> {
         match name {
             "certificate_expiring" | "certificate_expired" | "archive_gap" => None,
             "archive_overdue" => Some(Self::Archive),
@@ -133,11 +133,11 @@ impl Check {
 
     /// Adds a finding to `outcome` for each node health condition that this check covers. A condition that several
     /// nodes report produces one finding.
-    fn add_conditions(self, state: &ClusterState, outcome: &mut CheckResult) {
+    fn add_health_condition_findings(self, state: &ClusterState, outcome: &mut CheckResult) {
         let mut nodes_by_condition: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
         for status in state.statuses() {
             let conditions = status.health_details.iter().flat_map(|health| &health.conditions);
-            for condition in conditions.filter(|condition| Self::for_condition(&condition.name) == Some(self)) {
+            for condition in conditions.filter(|condition| Self::for_health_condition(&condition.name) == Some(self)) {
                 nodes_by_condition
                     .entry((&condition.name, &condition.message))
                     .or_default()
@@ -201,7 +201,7 @@ fn certificate_expiry(health: Option<&wire::HealthDetails>) -> Option<SystemTime
 fn check_certificates(inputs: &CheckInputs<'_>) -> CheckResult {
     const RENEWAL_REMEDY: &str =
         "repeat `seriatim init DIRECTORY` and deploy the result, or see docs/operating/security.md";
-    let state = inputs.state;
+    let state = inputs.cluster_state;
     let nodes = state.statuses().map(|it| (format!("running node {}", it.node), it.health_details.as_ref()));
     let backups = backups::backup_report(state).map(|it| ("the running backup process".to_owned(), it.health.as_ref()));
     let provers =
@@ -211,7 +211,7 @@ fn check_certificates(inputs: &CheckInputs<'_>) -> CheckResult {
         .chain(provers)
         .filter_map(|(owner, health)| Some((owner, Some(certificate_expiry(health)?))));
     let all_expiries: Vec<(String, Option<SystemTime>)> =
-        process_expiries.chain(inputs.certificates.iter().cloned()).collect();
+        process_expiries.chain(inputs.certificate_expiries.iter().cloned()).collect();
     let owners = |is_affected: &dyn Fn(Option<SystemTime>) -> bool| {
         let affected_certificates = all_expiries.iter().filter(|(_, expiry)| is_affected(*expiry));
         Some(affected_certificates.map(|(owner, _)| owner.as_str()).collect::<Vec<_>>().join(", "))
@@ -221,7 +221,7 @@ fn check_certificates(inputs: &CheckInputs<'_>) -> CheckResult {
         Some(first) => format!("the first certificate expires at {}", humantime::format_rfc3339_seconds(first)),
         None => "no certificate is in use".to_owned(),
     });
-    if let Some(owners) = owners(&|expiry| expiry.is_some_and(|at| at < inputs.now + RENEWAL_PERIOD)) {
+    if let Some(owners) = owners(&|expiry| expiry.is_some_and(|at| at < inputs.now + CERTIFICATE_RENEWAL_LEAD_TIME)) {
         outcome.add_finding(
             format!("the certificates of {owners} expire within 30 days, or have expired"),
             RENEWAL_REMEDY,
@@ -237,7 +237,7 @@ fn check_certificates(inputs: &CheckInputs<'_>) -> CheckResult {
 }
 
 fn check_fault_tolerance(inputs: &CheckInputs<'_>) -> CheckResult {
-    let state = inputs.state;
+    let state = inputs.cluster_state;
     let voters: Vec<_> = state.members.iter().filter(|member| member.is_voter).collect();
     let (count, ready) =
         (voters.len(), voters.iter().filter(|member| member.unavailability_reason().is_none()).count());
@@ -253,7 +253,7 @@ fn check_fault_tolerance(inputs: &CheckInputs<'_>) -> CheckResult {
                 Ok(_) => "follow the remedy under `health`, and start any unreachable nodes first",
                 Err(_) => "start the node and read its log, or replace it (docs/runbooks/members.md)",
             };
-            outcome.add_finding(format!("node {} {fault}", member.node), remedy);
+            outcome.add_finding(format!("node {} {fault}", member.node_id), remedy);
         }
     }
     let expected_voters = inputs.planned_voter_count.max(3);
@@ -263,7 +263,7 @@ fn check_fault_tolerance(inputs: &CheckInputs<'_>) -> CheckResult {
             "add nodes (docs/runbooks/members.md)",
         );
     }
-    let members = state.members.iter().map(|member| (member.node, member.is_voter)).collect();
+    let members = state.members.iter().map(|member| (member.node_id, member.is_voter)).collect();
     let steps = membership_commands(&state.governance.settings, &members);
     if !steps.is_empty() && !state.governance.awaits_governors() {
         outcome.add_finding(
@@ -298,12 +298,12 @@ fn check_health(state: &ClusterState) -> CheckResult {
     for member in &state.members {
         match &member.status {
             Ok(status) if status.health_details.is_none() => {
-                let problem = format!("node {} runs a release that does not report its conditions", member.node);
+                let problem = format!("node {} runs a release that does not report its conditions", member.node_id);
                 outcome.add_finding(problem, "upgrade the node (docs/runbooks/upgrades.md)");
             }
             Ok(_) => {}
             Err(_) => {
-                outcome.add_finding(format!("node {} could not be checked", member.node), "start or remove the node")
+                outcome.add_finding(format!("node {} could not be checked", member.node_id), "start or remove the node")
             }
         }
     }

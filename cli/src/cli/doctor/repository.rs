@@ -29,7 +29,7 @@ pub(super) struct RepositoryReader(Option<(String, PathBuf, StorageSettings)>);
 
 impl RepositoryReader {
     pub(super) fn new(directory: Option<&DeploymentDirectory>) -> Self {
-        let access = directory.and_then(DeploymentDirectory::repository_access);
+        let access = directory.and_then(DeploymentDirectory::backup_location_and_credentials);
         // Skip the repository if its directory, key file or cloud identity is unavailable here. These may exist only on
         // the backup host.
         Self(access.filter(|(location, key_file, settings)| {
@@ -41,7 +41,8 @@ impl RepositoryReader {
         let Some((location, key_file, settings)) = &self.0 else { return RepositoryInspection::Inaccessible };
         let timed_out = |_elapsed| RepositoryFault::StoreUnavailable("no response in time".to_owned());
         let inspect = async {
-            let open_result = timeout(OPEN_TIMEOUT, Repository::open_with(location, Some(key_file), settings)).await;
+            let open_result =
+                timeout(OPEN_TIMEOUT, Repository::open_with_settings(location, Some(key_file), settings)).await;
             let repository = open_result.map_err(timed_out)??.with_retry_timeout(OPEN_TIMEOUT);
             timeout(LISTING_TIMEOUT, repository.inspect()).await.map_err(timed_out)?
         };

@@ -6,7 +6,7 @@ use ledger::governance::GovernanceStatus;
 use proto::convert::{self, Consistency};
 use proto::{Problem, ProblemKind, wire};
 
-use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection, as_read_failure};
+use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection, map_unknown_outcome_to_unreachable};
 
 #[derive(Debug, Clone)]
 pub(in crate::cli) struct ClusterState {
@@ -16,7 +16,7 @@ pub(in crate::cli) struct ClusterState {
 
 #[derive(Debug, Clone)]
 pub(in crate::cli) struct MemberState {
-    pub(in crate::cli) node: u64,
+    pub(in crate::cli) node_id: u64,
     pub(super) is_voter: bool,
     /// The member's status, or the reason why it is unavailable.
     pub(super) status: Result<wire::NodeStatus, String>,
@@ -29,11 +29,15 @@ impl ClusterState {
         let cluster =
             endpoints.request(send).await.map_err(|problem| match problem.kind == ProblemKind::Unsupported {
                 true => Problem::new(ProblemKind::Unsupported, "the nodes must run release 0.4.0 or later"),
-                false => as_read_failure(problem),
+                false => map_unknown_outcome_to_unreachable(problem),
             })?;
         let member = |reported: wire::MemberStatus| {
             let member = reported.member.unwrap_or_default();
-            MemberState { node: member.node, is_voter: member.voter, status: reported.status.ok_or(reported.problem) }
+            MemberState {
+                node_id: member.node,
+                is_voter: member.voter,
+                status: reported.status.ok_or(reported.problem),
+            }
         };
         let members: Vec<MemberState> = cluster.members.into_iter().map(member).collect();
         // Without a majority, fall back to the contacted node's local copy of the settings.

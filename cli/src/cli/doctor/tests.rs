@@ -74,7 +74,7 @@ fn hardened_cluster() -> ClusterState {
         ..Default::default()
     };
     let member = |node| MemberState {
-        node,
+        node_id: node,
         is_voter: true,
         status: Ok(wire::NodeStatus {
             node,
@@ -98,18 +98,18 @@ fn hardened_cluster() -> ClusterState {
 fn evidence(state: &ClusterState) -> CheckInputs<'_> {
     let now = UNIX_EPOCH + Duration::from_millis(NOW_MS);
     CheckInputs {
-        state,
-        certificates: &[],
+        cluster_state: state,
+        certificate_expiries: &[],
         planned_voter_count: 3,
-        repository: &RepositoryInspection::Inaccessible,
+        repository_inspection: &RepositoryInspection::Inaccessible,
         deployment: None,
-        offline_key: None,
+        offline_backup_key_file: None,
         now,
     }
 }
 
 fn checklist(state: &ClusterState, certificates: &[(String, Option<SystemTime>)], accepted: &[Check]) -> Checklist {
-    Checklist::evaluate(&CheckInputs { certificates, ..evidence(state) }, accepted)
+    Checklist::evaluate(&CheckInputs { certificate_expiries: certificates, ..evidence(state) }, accepted)
 }
 
 fn edit_every_node(state: &mut ClusterState, change: impl Fn(&mut wire::NodeStatus)) {
@@ -247,9 +247,12 @@ fn the_repository_itself_overrides_the_report_of_the_backup_process() {
         (RepositoryInspection::Unusable("deleted".to_owned()), "backup archive offline-key"),
     ] {
         assert_eq!(
-            Checklist::evaluate(&CheckInputs { repository, ..evidence(&hardened_cluster()) }, &[])
-                .failed_checks()
-                .join(" "),
+            Checklist::evaluate(
+                &CheckInputs { repository_inspection: repository, ..evidence(&hardened_cluster()) },
+                &[]
+            )
+            .failed_checks()
+            .join(" "),
             *expected
         );
     }
@@ -265,7 +268,8 @@ fn the_offline_key_passes_only_if_it_was_read_and_opens_the_repository() {
     for (offline_key, expected) in
         [(Some(&*right), ""), (Some(&*wrong), "offline-key"), (Some(&*missing), "offline-key"), (None, "offline-key")]
     {
-        let checklist = Checklist::evaluate(&CheckInputs { offline_key, ..evidence(&state) }, &[]);
+        let checklist =
+            Checklist::evaluate(&CheckInputs { offline_backup_key_file: offline_key, ..evidence(&state) }, &[]);
         assert_eq!(checklist.failed_checks().join(" "), expected, "{}", checklist.text());
     }
 }

@@ -27,25 +27,25 @@ pub(super) const DEPLOYMENT_FILE: &str = "deployment.toml";
 pub(super) const FORMAT_VERSION: u32 = 1;
 /// The `--backups` value that places the repository on the backup container's volume. A suffix, as in `volume-2`,
 /// selects another repository on that volume.
-pub(super) const VOLUME_LOCATION: &str = "volume";
+pub(super) const BACKUP_VOLUME_KEYWORD: &str = "volume";
 /// The value of `keep-history` that disables pruning.
 pub(super) const RETAIN_EVERYTHING: &str = "everything";
 /// The name and default value of the environment variable that sets the snapshot retention period. The operator may
 /// change the value in the generated settings.
-pub(super) const SNAPSHOT_RETENTION: (&str, &str) = ("SERIATIM_BACKUP_KEEP", "30days");
+pub(super) const SNAPSHOT_RETENTION_VARIABLE_AND_DEFAULT: (&str, &str) = ("SERIATIM_BACKUP_KEEP", "30days");
 
 pub(super) const CA_DIRECTORY: &str = "offline/authority";
-pub(super) const OFFLINE_BACKUP_KEY: &str = "offline/backup.key";
-pub(super) const VALIDATOR_KEY: &str = "secrets/keys/validator/validator.key";
-pub(super) const PROVER_KEY: &str = "secrets/keys/prover/prover.key";
-pub(super) const SECOND_PROVER_KEY: &str = "secrets/keys/prover-2/prover.key";
+pub(super) const OFFLINE_BACKUP_KEY_FILE: &str = "offline/backup.key";
+pub(super) const VALIDATOR_KEY_FILE: &str = "secrets/keys/validator/validator.key";
+pub(super) const PROVER_KEY_FILE: &str = "secrets/keys/prover/prover.key";
+pub(super) const SECOND_PROVER_KEY_FILE: &str = "secrets/keys/prover-2/prover.key";
 /// The directory of the secrets that are needed to read the backup repository. Containers mount it at `/keys`.
 pub(super) const BACKUP_SECRETS_DIRECTORY: &str = "secrets/keys/backups";
-pub(super) const BACKUP_KEY: &str = "secrets/keys/backups/backup.key";
-pub(super) const PREVIOUS_BACKUP_KEY: &str = "secrets/keys/backups/previous-backup.key";
-pub(super) const STORAGE_ENV: &str = "secrets/storage.env";
+pub(super) const BACKUP_KEY_FILE: &str = "secrets/keys/backups/backup.key";
+pub(super) const PREVIOUS_BACKUP_KEY_FILE: &str = "secrets/keys/backups/previous-backup.key";
+pub(super) const STORAGE_ENV_FILE: &str = "secrets/storage.env";
 /// The copy of the CA certificate that stays in the deployment directory after the CA's key is moved offline.
-pub(super) const CA_CERTIFICATE: &str = "ca.crt";
+pub(super) const CA_CERTIFICATE_FILE: &str = "ca.crt";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -106,7 +106,7 @@ pub(in crate::cli) struct Deployment {
 impl Deployment {
     /// Reads `deployment.toml`, including the operator's edits. Returns `None` if the directory holds no deployment.
     pub(super) fn read(directory: &Path) -> anyhow::Result<Option<Self>> {
-        Ok(super::edits::read(directory)?.map(|(_, edited)| edited))
+        Ok(super::edits::read_applied_and_edited_settings(directory)?.map(|(_, edited)| edited))
     }
 
     pub(super) fn validate(&self) -> anyhow::Result<()> {
@@ -191,7 +191,7 @@ impl Deployment {
         let (is_local, local) = match self.platform {
             Platform::Package => (location.starts_with('/'), "an absolute directory on the first host"),
             Platform::Compose | Platform::Helm => {
-                let suffix = location.strip_prefix(VOLUME_LOCATION);
+                let suffix = location.strip_prefix(BACKUP_VOLUME_KEYWORD);
                 (
                     suffix.is_some_and(|it| {
                         it.is_empty() || (it.starts_with('-') && is_alphanumeric_or_punctuation(it, "-"))
@@ -264,18 +264,18 @@ impl Deployment {
     }
 
     /// Returns the backup repository's location for the backup process, with a volume name resolved to its mount path.
-    pub(super) fn repository(&self) -> Option<String> {
+    pub(super) fn backup_location(&self) -> Option<String> {
         self.backups.as_deref().map(mounted_location)
     }
 
     /// The repository's location, if it is in object storage.
-    pub(super) fn bucket(&self) -> Option<&str> {
+    pub(super) fn backup_bucket_url(&self) -> Option<&str> {
         self.backups.as_deref().filter(|location| location.contains("://"))
     }
 
     /// Returns the previous backup repository's location for the backup process, with a volume name resolved to its
     /// mount path.
-    pub(super) fn previous_repository(&self) -> Option<String> {
+    pub(super) fn previous_backup_location(&self) -> Option<String> {
         self.continue_from.as_deref().map(mounted_location)
     }
 
@@ -287,12 +287,12 @@ impl Deployment {
 
     /// Whether the node at the 1-based position `slot` joins an existing ledger that has governors. A joining node must
     /// then refuse a state transfer that only one member has signed.
-    pub(super) const fn joins_governed_ledger(&self, slot: usize) -> bool {
+    pub(super) const fn node_joins_governed_ledger(&self, slot: usize) -> bool {
         !self.governors.is_empty() && (self.initialize_until.is_none() || slot > self.founders)
     }
 
     /// The key file of each prover, and its host name within the cluster.
-    pub(super) fn provers(&self) -> Vec<(&'static str, &str)> {
+    pub(super) fn prover_key_files_and_hosts(&self) -> Vec<(&'static str, &str)> {
         let hosts = match self.platform {
             Platform::Compose => ["prover", "prover-2"],
             Platform::Helm => ["seriatim-prover", "seriatim-prover-2"],
@@ -301,14 +301,14 @@ impl Deployment {
             Platform::Package => [self.hosts[self.founders - 1].as_str(), self.hosts[0].as_str()],
         };
         let count = if self.prover { 1 + usize::from(self.second_prover) } else { 0 };
-        [PROVER_KEY, SECOND_PROVER_KEY].into_iter().zip(hosts).take(count).collect()
+        [PROVER_KEY_FILE, SECOND_PROVER_KEY_FILE].into_iter().zip(hosts).take(count).collect()
     }
 
     /// The validator and prover key files whose keys must be registered on the ledger. A package deployment runs no
     /// separate validators.
-    pub(super) fn signing_keys(&self) -> Vec<&'static str> {
-        let validator = (self.platform != Platform::Package).then_some(VALIDATOR_KEY);
-        validator.into_iter().chain(self.provers().into_iter().map(|(key, _)| key)).collect()
+    pub(super) fn signing_key_files(&self) -> Vec<&'static str> {
+        let validator = (self.platform != Platform::Package).then_some(VALIDATOR_KEY_FILE);
+        validator.into_iter().chain(self.prover_key_files_and_hosts().into_iter().map(|(key, _)| key)).collect()
     }
 
     /// Whether the two deployments differ in a setting that is stored on the ledger. Regenerating the deployment's
@@ -364,20 +364,23 @@ impl Deployment {
                 self.backups.is_some() && !self.has_archive(),
                 "the ledger has no archive, so pruned batches can be lost to audits and provers: pass --keep-log forever",
             ),
-            (self.provers().len() == 1, "attestation depends on a single prover: pass --second-prover"),
+            (
+                self.prover_key_files_and_hosts().len() == 1,
+                "attestation depends on a single prover: pass --second-prover",
+            ),
         ];
         let risks = risks.into_iter().filter_map(|(applies, reason)| applies.then_some(reason));
         self.declined_protections().into_iter().map(|(_, reason)| reason).chain(risks).collect()
     }
 
-    pub(super) fn summary(&self) -> Vec<(&'static str, String)> {
+    pub(super) fn summary_rows(&self) -> Vec<(&'static str, String)> {
         let yes_or_no = |holds: bool| if holds { "yes" } else { "no" }.to_owned();
         let ids: Vec<String> = self.node_ids.iter().map(u64::to_string).collect();
         let governors = match self.governors.len() {
             0 => "none".to_owned(),
             count => format!("{} of {count} must sign", self.governors_required),
         };
-        let provers = match self.provers().as_slice() {
+        let provers = match self.prover_key_files_and_hosts().as_slice() {
             [] => "none".to_owned(),
             [(_, host)] => (*host).to_owned(),
             [(_, first), .., (_, second)] => format!("{first} and {second}, of which one must attest"),
@@ -399,7 +402,7 @@ impl Deployment {
 
 fn mounted_location(location: &str) -> String {
     location
-        .strip_prefix(VOLUME_LOCATION)
+        .strip_prefix(BACKUP_VOLUME_KEYWORD)
         .map_or(location.to_owned(), |rest| format!("/var/lib/seriatim/repository{rest}"))
 }
 
@@ -442,7 +445,7 @@ impl DeploymentDirectory {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
             // Require the directory to be empty, except for entries that an interrupted first `init` run can leave
             // behind.
-            let allowed_entries = [".gitignore", "offline", "secrets", CA_CERTIFICATE];
+            let allowed_entries = [".gitignore", "offline", "secrets", CA_CERTIFICATE_FILE];
             for entry in fs::read_dir(path)? {
                 let name = entry?.file_name();
                 ensure!(
@@ -501,31 +504,32 @@ impl DeploymentDirectory {
 
     /// Returns the path at which `init` writes the backup key's offline copy. The operator later moves that file to
     /// offline storage.
-    pub(in crate::cli) fn offline_backup_key(&self) -> PathBuf {
-        self.path(OFFLINE_BACKUP_KEY)
+    pub(in crate::cli) fn offline_backup_key_path(&self) -> PathBuf {
+        self.path(OFFLINE_BACKUP_KEY_FILE)
     }
 
     /// Returns the location, key file and storage settings with which this machine can open the backup repository.
     /// Returns `None` if the repository is on a container's volume.
-    pub(in crate::cli) fn repository_access(&self) -> Option<(String, PathBuf, StorageSettings)> {
-        let location = self.deployment.backups.clone().filter(|location| !location.starts_with(VOLUME_LOCATION))?;
+    pub(in crate::cli) fn backup_location_and_credentials(&self) -> Option<(String, PathBuf, StorageSettings)> {
+        let location =
+            self.deployment.backups.clone().filter(|location| !location.starts_with(BACKUP_VOLUME_KEYWORD))?;
         let storage = DeploymentStorage::read(&self.root, None, &self.deployment).ok()?;
-        let variables = storage.variables(&self.path(BACKUP_SECRETS_DIRECTORY).to_string_lossy());
-        Some((location, self.path(BACKUP_KEY), StorageSettings::from_variables(variables)))
+        let variables = storage.environment_variables(&self.path(BACKUP_SECRETS_DIRECTORY).to_string_lossy());
+        Some((location, self.path(BACKUP_KEY_FILE), StorageSettings::from_variables(variables)))
     }
 
     /// Lists the key files that belong in offline storage but are still in the directory.
     pub(super) fn offline_files(&self) -> Vec<PathBuf> {
-        let files = [format!("{CA_DIRECTORY}/ca.key"), OFFLINE_BACKUP_KEY.to_owned()];
+        let files = [format!("{CA_DIRECTORY}/ca.key"), OFFLINE_BACKUP_KEY_FILE.to_owned()];
         files.iter().map(|file| self.path(file)).filter(|path| path.exists()).collect()
     }
 
     pub(in crate::cli) fn offline_reminder(&self) -> Option<String> {
-        let reason = |path: &PathBuf| match path.ends_with(OFFLINE_BACKUP_KEY) {
+        let reason = |path: &PathBuf| match path.ends_with(OFFLINE_BACKUP_KEY_FILE) {
             true => "\n  backup.key: without it, no backup can be restored",
             false => "\n  authority/ca.key: it can issue a certificate for any role, and is needed only to renew them",
         };
-        let copies = self.path(super::offline::COPIES_DIRECTORY).exists();
+        let copies = self.path(super::offline::OFFLINE_COPIES_DIRECTORY).exists();
         let copies = copies
             .then_some("\n  deployment/: the keys and settings from which `init --rebuild` recovers a lost directory");
         let reasons: String = self.offline_files().iter().map(reason).chain(copies).collect();

@@ -11,11 +11,12 @@ use super::deployment::{DEPLOYMENT_FILE, Deployment, DeploymentDirectory, Platfo
 use super::options::DeploymentOptions;
 
 const APPLIED_SETTINGS_FILE: &str = "secrets/applied.toml";
-const HEADER: &str = "# Written by `seriatim init`. After you edit this file, repeat `seriatim init DIRECTORY`.\n";
+const DEPLOYMENT_FILE_HEADER: &str =
+    "# Written by `seriatim init`. After you edit this file, repeat `seriatim init DIRECTORY`.\n";
 
 /// Returns the settings that `init` last applied, and the current, possibly edited, settings in `deployment.toml`.
 /// Returns `None` if the directory contains no deployment.
-pub(super) fn read(directory: &Path) -> anyhow::Result<Option<(Deployment, Deployment)>> {
+pub(super) fn read_applied_and_edited_settings(directory: &Path) -> anyhow::Result<Option<(Deployment, Deployment)>> {
     let Some(edited) = parse(&directory.join(DEPLOYMENT_FILE))? else { return Ok(None) };
     let applied_settings =
         parse(&directory.join(APPLIED_SETTINGS_FILE))?.unwrap_or_else(|| infer_applied_settings(directory, &edited));
@@ -63,8 +64,8 @@ impl DeploymentDirectory {
     /// Records that the cluster exists, without marking the operator's pending edits as applied.
     pub(super) fn mark_cluster_formed(&mut self) -> anyhow::Result<()> {
         self.deployment.is_formed = true;
-        let applied_settings =
-            read(&self.path(""))?.map_or_else(|| self.deployment.clone(), |(applied_settings, _)| applied_settings);
+        let applied_settings = read_applied_and_edited_settings(&self.path(""))?
+            .map_or_else(|| self.deployment.clone(), |(applied_settings, _)| applied_settings);
         let Deployment { founders, initialize_until, .. } = self.deployment.clone();
         self.save_with_applied_settings(&Deployment { is_formed: true, founders, initialize_until, ..applied_settings })
     }
@@ -74,7 +75,7 @@ impl DeploymentDirectory {
         let text = if self.path(DEPLOYMENT_FILE).exists() {
             merge_toml(&self.read(DEPLOYMENT_FILE)?, &new)?
         } else {
-            format!("{HEADER}{new}")
+            format!("{DEPLOYMENT_FILE_HEADER}{new}")
         };
         self.write(DEPLOYMENT_FILE, &text)?;
         self.write(APPLIED_SETTINGS_FILE, &toml::to_string(applied)?)

@@ -17,7 +17,7 @@ use proto::{Problem, ProblemKind, wire};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::deployment::{DeploymentDirectory, Platform, VALIDATOR_KEY};
+use super::deployment::{DeploymentDirectory, Platform, VALIDATOR_KEY_FILE};
 use crate::cli::admin::{
     AppointmentStatus, appoint_first_governors, configure_provers, configure_validators, count_available_validators,
 };
@@ -48,7 +48,7 @@ pub(super) async fn run(
         setup.require_certificates_and_appoint_governors().await?
     };
     if let Ok(state) = ClusterState::read(&endpoints).await {
-        for (difference, command) in setup.differences(&state.governance.settings)? {
+        for (difference, command) in setup.setting_mismatches_with_remedies(&state.governance.settings)? {
             eprintln!(
                 "warning: {difference}. Run `seriatim admin {command}`, with --prepare if the ledger has governors"
             );
@@ -132,7 +132,8 @@ impl ClusterSetup<'_> {
         if let Some(node) = planned_node_ids.iter().find(|node| !settings.voters.contains_key(node)) {
             return Some(format!("node {node} has not joined the cluster"));
         }
-        if let Some(node) = state.members.iter().map(|member| member.node).find(|node| !planned_node_ids.contains(node))
+        if let Some(node) =
+            state.members.iter().map(|member| member.node_id).find(|node| !planned_node_ids.contains(node))
         {
             return Some(format!(
                 "node {node} is a member, but is not in deployment.toml: remove it, or use --node-ids"
@@ -141,7 +142,7 @@ impl ClusterSetup<'_> {
         state
             .members
             .iter()
-            .find_map(|member| Some(format!("node {} {}", member.node, member.unavailability_reason()?)))
+            .find_map(|member| Some(format!("node {} {}", member.node_id, member.unavailability_reason()?)))
     }
 
     /// Fails if the ledger's first governors differ from those in `deployment.toml`. Later changes are accepted,
@@ -177,7 +178,7 @@ impl ClusterSetup<'_> {
     async fn configure(&self, settings: &GovernedSettings) -> anyhow::Result<()> {
         let (deployment, endpoints) = (&self.directory.deployment, self.endpoints);
         let wire_key = |key: Party| key.as_bytes().to_vec().into();
-        let validator = Key::load(&self.directory.path(VALIDATOR_KEY))?.party();
+        let validator = Key::load(&self.directory.path(VALIDATOR_KEY_FILE))?.party();
         // Register the validator key, except in a Debian package deployment, which runs no separate validators.
         if deployment.platform != Platform::Package && !settings.validators.keys.contains(&validator) {
             let request = wire::ConfigureValidatorsRequest { add: vec![wire_key(validator)], ..Default::default() };
@@ -211,13 +212,16 @@ impl ClusterSetup<'_> {
     }
 
     fn unregistered_provers(&self, settings: &GovernedSettings) -> anyhow::Result<Vec<Party>> {
-        let files = self.directory.deployment.provers().into_iter();
+        let files = self.directory.deployment.prover_key_files_and_hosts().into_iter();
         let keys: Vec<Key> = files.map(|(file, _)| Key::load(&self.directory.path(file))).collect::<Result<_, _>>()?;
         Ok(keys.iter().map(Key::party).filter(|key| !settings.provers.keys.contains(key)).collect())
     }
 
     /// Lists the ledger's remaining differences from the deployment, each with the `admin` command that resolves it.
-    fn differences(&self, settings: &GovernedSettings) -> anyhow::Result<Vec<(&'static str, String)>> {
+    fn setting_mismatches_with_remedies(
+        &self,
+        settings: &GovernedSettings,
+    ) -> anyhow::Result<Vec<(&'static str, String)>> {
         let (deployment, provers) = (&self.directory.deployment, self.unregistered_provers(settings)?);
         let mut differences: Vec<_> =
             provers.iter().map(|key| ("a prover is not registered", format!("add-prover {key}"))).collect();

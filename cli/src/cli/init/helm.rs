@@ -6,31 +6,32 @@ use ::backup::StorageSettings;
 use serde_json::{Map, Value, json};
 
 use super::deployment::{
-    BACKUP_KEY, CA_CERTIFICATE, Deployment, DeploymentDirectory, PREVIOUS_BACKUP_KEY, PROVER_KEY, SECOND_PROVER_KEY,
-    VALIDATOR_KEY,
+    BACKUP_KEY_FILE, CA_CERTIFICATE_FILE, Deployment, DeploymentDirectory, PREVIOUS_BACKUP_KEY_FILE, PROVER_KEY_FILE,
+    SECOND_PROVER_KEY_FILE, VALIDATOR_KEY_FILE,
 };
 use super::storage::DeploymentStorage;
 
 const VALUES_FILE: &str = "values.yaml";
 const SECRETS_FILE: &str = "secrets.yaml";
-const HEADER: &str = "# Written by `seriatim init`, which replaces this file. Put your own values in overrides.yaml.\n";
+const GENERATED_FILE_HEADER: &str =
+    "# Written by `seriatim init`, which replaces this file. Put your own values in overrides.yaml.\n";
 const OVERRIDES_FILE: &str = "overrides.yaml";
 const OVERRIDES_HEADER: &str = "# Your own values for deploy/kubernetes/chart. They take precedence, and `seriatim init` never rewrites this file.\n";
 /// A past date for the Helm value `initializeUntil`, which stops the nodes from forming a new cluster. The value is not
 /// simply omitted, because the chart would then restart every node whenever one node gets a new id.
-const EXPIRED_DEADLINE: &str = "1970-01-01T00:00:00Z";
+const EXPIRED_CLUSTER_FORMATION_DEADLINE: &str = "1970-01-01T00:00:00Z";
 
-pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<()> {
+pub(super) fn write_values_files(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<()> {
     if !directory.path(OVERRIDES_FILE).exists() {
         directory.write(OVERRIDES_FILE, OVERRIDES_HEADER)?;
     }
-    let values = values(&directory.deployment, storage);
-    directory.write(VALUES_FILE, &format!("{HEADER}{}", to_yaml(&values, 0)))?;
-    let secrets = json!({ "secrets": secrets(directory, storage)? });
-    directory.write(SECRETS_FILE, &format!("{HEADER}{}", to_yaml(&secrets, 0)))
+    let values = build_chart_values(&directory.deployment, storage);
+    directory.write(VALUES_FILE, &format!("{GENERATED_FILE_HEADER}{}", to_yaml(&values, 0)))?;
+    let secrets = json!({ "secrets": build_secret_values(directory, storage)? });
+    directory.write(SECRETS_FILE, &format!("{GENERATED_FILE_HEADER}{}", to_yaml(&secrets, 0)))
 }
 
-fn values(deployment: &Deployment, storage: &DeploymentStorage) -> Value {
+fn build_chart_values(deployment: &Deployment, storage: &DeploymentStorage) -> Value {
     let ids = &deployment.node_ids;
     let non_default_ids = (1..).zip(ids).filter(|(slot, id)| slot != *id);
     let ids_by_pod: Map<_, _> =
@@ -42,12 +43,12 @@ fn values(deployment: &Deployment, storage: &DeploymentStorage) -> Value {
     let mut values = json!({
         "cluster": deployment.ledger,
         "initialize": !deployment.is_formed,
-        "initializeUntil": deployment.initialize_until.as_deref().unwrap_or(EXPIRED_DEADLINE),
+        "initializeUntil": deployment.initialize_until.as_deref().unwrap_or(EXPIRED_CLUSTER_FORMATION_DEADLINE),
         "rolloutGuard": true,
         "nodes": { "count": ids.len(), "members": members, "numbers": ids_by_pod, "priorityClassName": priority_class },
         "tls": { "enabled": deployment.tls },
     });
-    if deployment.joins_governed_ledger(ids.len()) {
+    if deployment.node_joins_governed_ledger(ids.len()) {
         values["governed"] = true.into();
     }
     if deployment.second_prover {
@@ -56,8 +57,8 @@ fn values(deployment: &Deployment, storage: &DeploymentStorage) -> Value {
     if let Some(image) = &deployment.image {
         values["image"] = image_values(image);
     }
-    if let Some(repository) = deployment.repository() {
-        let previous = deployment.previous_repository();
+    if let Some(repository) = deployment.backup_location() {
+        let previous = deployment.previous_backup_location();
         let buckets = previous.iter().chain([&repository]).filter(|location| location.contains("://"));
         let ports: BTreeSet<u16> = buckets.map(|location| storage_port(&storage.settings, location)).collect();
         let backups = &mut values["backups"];
@@ -89,27 +90,27 @@ pub(super) fn storage_port(settings: &StorageSettings, location: &str) -> u16 {
 }
 
 /// Builds the files of each Kubernetes Secret, keyed by the Secret's name.
-fn secrets(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<Value> {
+fn build_secret_values(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<Value> {
     let deployment = &directory.deployment;
     let mut secrets = json!({
-        "validator-key": { "validator.key": directory.read(VALIDATOR_KEY)? },
-        "prover-key": { "prover.key": directory.read(PROVER_KEY)? },
+        "validator-key": { "validator.key": directory.read(VALIDATOR_KEY_FILE)? },
+        "prover-key": { "prover.key": directory.read(PROVER_KEY_FILE)? },
     });
     if deployment.second_prover {
-        secrets["prover-2-key"] = json!({ "prover.key": directory.read(SECOND_PROVER_KEY)? });
+        secrets["prover-2-key"] = json!({ "prover.key": directory.read(SECOND_PROVER_KEY_FILE)? });
     }
     if deployment.backups.is_some() {
-        secrets["backup-key"] = json!(storage.files());
-        secrets["backup-key"]["backup.key"] = directory.read(BACKUP_KEY)?.into();
+        secrets["backup-key"] = json!(storage.contents_by_file_name());
+        secrets["backup-key"]["backup.key"] = directory.read(BACKUP_KEY_FILE)?.into();
         if deployment.has_previous_key {
-            secrets["backup-key"]["previous-backup.key"] = directory.read(PREVIOUS_BACKUP_KEY)?.into();
+            secrets["backup-key"]["previous-backup.key"] = directory.read(PREVIOUS_BACKUP_KEY_FILE)?.into();
         }
-        secrets["backup-storage"] = json!(storage.variables("/keys"));
+        secrets["backup-storage"] = json!(storage.environment_variables("/keys"));
     }
     if !deployment.tls {
         return Ok(secrets);
     }
-    let authority = json!({ "ca.crt": directory.read(CA_CERTIFICATE)? });
+    let authority = json!({ "ca.crt": directory.read(CA_CERTIFICATE_FILE)? });
     let slots = 1..=deployment.node_ids.len();
     let nodes = slots.map(|slot| ("node", format!("node-{slot}"), format!("seriatim-node-{slot}")));
     let roles = ["validator", "prover", "desk", "operator", "backups"];

@@ -9,13 +9,13 @@ use anyhow::{Context, ensure};
 use client::Key;
 
 use super::deployment::{
-    BACKUP_KEY, CA_CERTIFICATE, CA_DIRECTORY, DEPLOYMENT_FILE, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY,
-    PREVIOUS_BACKUP_KEY, STORAGE_ENV,
+    BACKUP_KEY_FILE, CA_CERTIFICATE_FILE, CA_DIRECTORY, DEPLOYMENT_FILE, Deployment, DeploymentDirectory,
+    OFFLINE_BACKUP_KEY_FILE, PREVIOUS_BACKUP_KEY_FILE, STORAGE_ENV_FILE,
 };
 use super::secrets::check_authority;
 
 /// The directory of the offline copies, which mirrors the layout of the deployment directory.
-pub(super) const COPIES_DIRECTORY: &str = "offline/deployment";
+pub(super) const OFFLINE_COPIES_DIRECTORY: &str = "offline/deployment";
 /// The file that stores a digest of the files last copied to `offline/`. The digest lets `init` detect outdated copies
 /// even after `offline/` has been moved elsewhere.
 const DIGEST_FILE: &str = "secrets/offline.digest";
@@ -23,14 +23,14 @@ const DIGEST_FILE: &str = "secrets/offline.digest";
 const BACKUP_KEY_RECORD_FILE: &str = "secrets/backup-key.public";
 
 /// The public key of a key file; `None` if there is no such file.
-fn public_key(directory: &DeploymentDirectory, file: &str) -> anyhow::Result<Option<String>> {
+fn read_public_key(directory: &DeploymentDirectory, file: &str) -> anyhow::Result<Option<String>> {
     let path = directory.path(file);
     Ok(path.exists().then(|| Key::load(&path)).transpose()?.map(|key| key.party().to_string()))
 }
 
 /// Records that the current backup key encrypts the repository.
 pub(super) fn record_backup_key(directory: &DeploymentDirectory) -> anyhow::Result<()> {
-    directory.write(BACKUP_KEY_RECORD_FILE, &public_key(directory, BACKUP_KEY)?.unwrap_or_default())
+    directory.write(BACKUP_KEY_RECORD_FILE, &read_public_key(directory, BACKUP_KEY_FILE)?.unwrap_or_default())
 }
 
 /// Validates a replacement of the backup key, which requires a new repository and access to the key's offline copy.
@@ -39,7 +39,8 @@ pub(super) fn check_backup_key(
     directory: &mut DeploymentDirectory,
     previous: Option<&Deployment>,
 ) -> anyhow::Result<()> {
-    let (current, offline) = (public_key(directory, BACKUP_KEY)?, public_key(directory, OFFLINE_BACKUP_KEY)?);
+    let (current, offline) =
+        (read_public_key(directory, BACKUP_KEY_FILE)?, read_public_key(directory, OFFLINE_BACKUP_KEY_FILE)?);
     let has_new_repository =
         previous.is_some_and(|it| it.backups.is_none() || it.backups != directory.deployment.backups);
     let recorded_key = previous.and(directory.read(BACKUP_KEY_RECORD_FILE).ok());
@@ -52,7 +53,7 @@ pub(super) fn check_backup_key(
     if previous_key.is_none() || previous_key == current {
         return Ok(());
     }
-    let (key, copy) = (directory.path(BACKUP_KEY), directory.path(OFFLINE_BACKUP_KEY));
+    let (key, copy) = (directory.path(BACKUP_KEY_FILE), directory.path(OFFLINE_BACKUP_KEY_FILE));
     ensure!(
         has_new_repository,
         "{} is not the key that encrypts the repository: replace it with {}. To change the key on purpose, pass a new \
@@ -68,8 +69,8 @@ pub(super) fn check_backup_key(
         copy.display()
     );
     if offline == previous_key {
-        let text = directory.read(OFFLINE_BACKUP_KEY)?;
-        directory.write(PREVIOUS_BACKUP_KEY, &text)?;
+        let text = directory.read(OFFLINE_BACKUP_KEY_FILE)?;
+        directory.write(PREVIOUS_BACKUP_KEY_FILE, &text)?;
         directory.deployment.has_previous_key = true;
     }
     Ok(())
@@ -78,10 +79,10 @@ pub(super) fn check_backup_key(
 /// Checks that `offline/` belongs to this deployment. It is enough that the deployment trusts the CA in `offline/`, so
 /// the check also succeeds during a CA rotation.
 fn check_offline_directory_matches_deployment(directory: &DeploymentDirectory) -> anyhow::Result<()> {
-    if directory.path(CA_DIRECTORY).exists() && directory.path(CA_CERTIFICATE).exists() {
+    if directory.path(CA_DIRECTORY).exists() && directory.path(CA_CERTIFICATE_FILE).exists() {
         return check_authority(directory);
     }
-    let owner = Deployment::read(&directory.path(COPIES_DIRECTORY))?.map(|copy| copy.ledger);
+    let owner = Deployment::read(&directory.path(OFFLINE_COPIES_DIRECTORY))?.map(|copy| copy.ledger);
     ensure!(
         owner.is_none_or(|owner| owner == directory.deployment.ledger),
         "{} belongs to another ledger: replace it with this deployment's",
@@ -91,16 +92,19 @@ fn check_offline_directory_matches_deployment(directory: &DeploymentDirectory) -
 }
 
 /// Brings `offline/` up to date if it is present. Returns a warning if the operator has to act.
-pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::Result<Option<String>> {
+pub(super) fn update_offline_directory(
+    directory: &DeploymentDirectory,
+    is_new: bool,
+) -> anyhow::Result<Option<String>> {
     // For a deployment created by an earlier release, do not copy private keys to `offline/` until the operator opts in
     // with `--keep-log`.
     let has_copies = is_new
         || directory.deployment.keep_log.is_some()
-        || [COPIES_DIRECTORY, DIGEST_FILE].iter().any(|file| directory.path(file).exists());
+        || [OFFLINE_COPIES_DIRECTORY, DIGEST_FILE].iter().any(|file| directory.path(file).exists());
     let (files, offline_path) = (irreplaceable_files(directory, "")?, directory.path("offline"));
-    let digest = digest(directory, &files)?;
+    let digest = hash_keys_and_backup_settings(directory, &files)?;
     let is_current = directory.read(DIGEST_FILE).is_ok_and(|copied| copied == digest);
-    let Some(offline_key) = public_key(directory, OFFLINE_BACKUP_KEY)? else {
+    let Some(offline_key) = read_public_key(directory, OFFLINE_BACKUP_KEY_FILE)? else {
         return Ok((has_copies && !is_current).then(|| {
             format!(
                 "the offline files lack the current keys or storage settings, which a disaster needs: put {} back with \
@@ -111,9 +115,9 @@ pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::R
     };
     let mut warning = None;
     if offline_key != directory.read(BACKUP_KEY_RECORD_FILE)? {
-        copy_to_offline(directory, BACKUP_KEY, OFFLINE_BACKUP_KEY)?;
+        copy_to_offline(directory, BACKUP_KEY_FILE, OFFLINE_BACKUP_KEY_FILE)?;
         warning = Some(format!(
-            "{OFFLINE_BACKUP_KEY} was not the current backup key, and has been replaced. Replace all of your copies of \
+            "{OFFLINE_BACKUP_KEY_FILE} was not the current backup key, and has been replaced. Replace all of your copies of \
              offline/. The old key is now offline/replaced/{offline_key}.key"
         ));
     }
@@ -121,7 +125,7 @@ pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::R
         return Ok(warning);
     }
     let mut files = files.iter().map(String::as_str).chain([DEPLOYMENT_FILE]);
-    match files.try_for_each(|file| copy_to_offline(directory, file, &format!("{COPIES_DIRECTORY}/{file}"))) {
+    match files.try_for_each(|file| copy_to_offline(directory, file, &format!("{OFFLINE_COPIES_DIRECTORY}/{file}"))) {
         Ok(()) => directory.write(DIGEST_FILE, &digest).map(|()| warning),
         // Report a failed copy to `offline/` as a warning, because the offline storage may be mounted read-only for a
         // certificate renewal.
@@ -138,7 +142,7 @@ fn copy_to_offline(directory: &DeploymentDirectory, from: &str, to: &str) -> any
         return Ok(());
     }
     if to.ends_with(".key")
-        && let Some(replaced) = public_key(directory, to)?
+        && let Some(replaced) = read_public_key(directory, to)?
     {
         directory.write(&format!("offline/replaced/{replaced}.key"), &directory.read(to)?)?;
     }
@@ -147,12 +151,12 @@ fn copy_to_offline(directory: &DeploymentDirectory, from: &str, to: &str) -> any
 
 /// Restores the deployment's missing files, except `deployment.toml`, from their copies in `offline/`.
 pub(super) fn restore_from_offline(directory: &DeploymentDirectory) -> anyhow::Result<()> {
-    let copies = irreplaceable_files(directory, &format!("{COPIES_DIRECTORY}/"))?
+    let copies = irreplaceable_files(directory, &format!("{OFFLINE_COPIES_DIRECTORY}/"))?
         .into_iter()
-        .map(|file| (format!("{COPIES_DIRECTORY}/{file}"), file));
+        .map(|file| (format!("{OFFLINE_COPIES_DIRECTORY}/{file}"), file));
     let originals = [
-        (OFFLINE_BACKUP_KEY.to_owned(), BACKUP_KEY.to_owned()),
-        (format!("{CA_DIRECTORY}/ca.crt"), CA_CERTIFICATE.to_owned()),
+        (OFFLINE_BACKUP_KEY_FILE.to_owned(), BACKUP_KEY_FILE.to_owned()),
+        (format!("{CA_DIRECTORY}/ca.crt"), CA_CERTIFICATE_FILE.to_owned()),
     ];
     for (from, to) in copies.chain(originals) {
         if directory.path(&from).exists() && !directory.path(&to).exists() {
@@ -165,7 +169,8 @@ pub(super) fn restore_from_offline(directory: &DeploymentDirectory) -> anyhow::R
 /// Lists the files under `root` that need an offline copy because `init` cannot regenerate them: keys, storage settings
 /// and operator-edited settings.
 fn irreplaceable_files(directory: &DeploymentDirectory, root: &str) -> anyhow::Result<Vec<String>> {
-    let mut files = [CA_CERTIFICATE, STORAGE_ENV, "compose.env", "overrides.yaml"].map(str::to_owned).to_vec();
+    let mut files =
+        [CA_CERTIFICATE_FILE, STORAGE_ENV_FILE, "compose.env", "overrides.yaml"].map(str::to_owned).to_vec();
     for host in &directory.deployment.hosts {
         files.extend(["node.toml", "prover.toml", "backups.env"].map(|file| format!("hosts/{host}/{file}")));
     }
@@ -178,7 +183,7 @@ fn irreplaceable_files(directory: &DeploymentDirectory, root: &str) -> anyhow::R
         }
     }
     files.retain(|file| {
-        file != BACKUP_KEY && !file.contains("/.") && directory.path(&format!("{root}{file}")).is_file()
+        file != BACKUP_KEY_FILE && !file.contains("/.") && directory.path(&format!("{root}{file}")).is_file()
     });
     files.sort();
     Ok(files)
@@ -186,7 +191,7 @@ fn irreplaceable_files(directory: &DeploymentDirectory, root: &str) -> anyhow::R
 
 /// Hashes the keys and settings that a restore needs. Other settings are excluded, so that changing them needs no
 /// access to offline storage.
-fn digest(directory: &DeploymentDirectory, files: &[String]) -> anyhow::Result<String> {
+fn hash_keys_and_backup_settings(directory: &DeploymentDirectory, files: &[String]) -> anyhow::Result<String> {
     let Deployment { backups, keep_log, .. } = &directory.deployment;
     let mut parts = [backups, keep_log].map(|part| part.clone().unwrap_or_default()).to_vec();
     for file in

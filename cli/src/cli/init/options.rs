@@ -10,7 +10,7 @@ use super::deployment::{Deployment, FORMAT_VERSION, Platform};
 use crate::cli::governor_key::GovernorKeys;
 
 /// How long after `init` the nodes may form their cluster. Afterwards, nodes with empty disks cannot create a second ledger.
-const FORMATION_PERIOD: Duration = Duration::from_secs(48 * 3_600);
+const CLUSTER_FORMATION_TIME_LIMIT: Duration = Duration::from_secs(48 * 3_600);
 
 #[derive(Debug, Default, Args)]
 pub(super) struct DeploymentOptions {
@@ -122,7 +122,8 @@ impl DeploymentOptions {
             .as_deref()
             .and_then(|formation_deadline| humantime::parse_rfc3339(formation_deadline).ok());
         if !deployment.is_formed && formation_deadline.is_none_or(|formation_deadline| formation_deadline <= now) {
-            deployment.initialize_until = Some(humantime::format_rfc3339_seconds(now + FORMATION_PERIOD).to_string());
+            deployment.initialize_until =
+                Some(humantime::format_rfc3339_seconds(now + CLUSTER_FORMATION_TIME_LIMIT).to_string());
         }
         deployment.validate()?;
         Ok(deployment)

@@ -4,32 +4,40 @@ use std::fs;
 
 use anyhow::Context;
 
-use super::deployment::{BACKUP_KEY, CA_CERTIFICATE, DeploymentDirectory, PREVIOUS_BACKUP_KEY, SNAPSHOT_RETENTION};
-use super::settings_file::{self, Settings, archive_variables, quote_if_needed, settings, update};
+use super::deployment::{
+    BACKUP_KEY_FILE, CA_CERTIFICATE_FILE, DeploymentDirectory, PREVIOUS_BACKUP_KEY_FILE,
+    SNAPSHOT_RETENTION_VARIABLE_AND_DEFAULT,
+};
+use super::settings_file::{
+    self, Settings, archive_variables, quote_if_needed, settings_from_pairs, update_settings_file,
+};
 use super::storage::DeploymentStorage;
 
 const CONFIG_DIRECTORY: &str = "/etc/seriatim";
 
 /// Writes the configuration files and keys of one host.
-struct HostWriter<'a> {
+struct HostConfigWriter<'a> {
     directory: &'a DeploymentDirectory,
-    name: &'a str,
+    host_name: &'a str,
     /// The gRPC addresses of all nodes.
     node_addresses: &'a str,
 }
 
-pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<()> {
+pub(super) fn write_host_files(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<()> {
     let deployment = &directory.deployment;
     let node_addresses = &deployment.hosts.iter().map(|host| format!("{host}:7400")).collect::<Vec<_>>().join(",");
     for (slot, (name, id)) in (1..).zip(deployment.hosts.iter().zip(&deployment.node_ids)) {
-        let (host, mut units) = (HostWriter { directory, name, node_addresses }, "seriatim-node\n".to_owned());
-        host.write_node(slot, *id)?;
-        if let Some((key, _)) = deployment.provers().into_iter().find(|(_, host)| *host == name.as_str()) {
-            host.write_prover(slot, key, storage)?;
+        let (host, mut units) =
+            (HostConfigWriter { directory, host_name: name, node_addresses }, "seriatim-node\n".to_owned());
+        host.write_node_config(slot, *id)?;
+        if let Some((key, _)) =
+            deployment.prover_key_files_and_hosts().into_iter().find(|(_, host)| *host == name.as_str())
+        {
+            host.write_prover_config(slot, key, storage)?;
             units.push_str("seriatim-prover\n");
         }
-        if let Some(repository) = deployment.repository().filter(|_| slot == 1) {
-            host.write_backups(repository, storage)?;
+        if let Some(repository) = deployment.backup_location().filter(|_| slot == 1) {
+            host.write_backup_config(repository, storage)?;
             units.push_str("seriatim-backups\n");
         }
         directory.write(&host.host_file_path("units"), &units)?;
@@ -50,13 +58,13 @@ fn retire_former_hosts(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl HostWriter<'_> {
-    fn write_node(&self, slot: usize, id: u64) -> anyhow::Result<()> {
+impl HostConfigWriter<'_> {
+    fn write_node_config(&self, slot: usize, id: u64) -> anyhow::Result<()> {
         let deployment = &self.directory.deployment;
         let members = deployment.node_ids.iter().zip(&deployment.hosts).take(deployment.founders);
         let members: Vec<String> = members.map(|(id, host)| format!("{id}={host}:7400")).collect();
         let formation_deadline = deployment.initialize_until.as_deref().filter(|_| slot <= deployment.founders);
-        let mut settings = settings([
+        let mut settings = settings_from_pairs([
             ("id", Some(id.to_string())),
             ("cluster", quoted_value(&deployment.ledger)),
             ("members", quoted_value(&members.join(","))),
@@ -66,11 +74,11 @@ impl HostWriter<'_> {
             ("initialize-until", formation_deadline.and_then(quoted_value)),
             ("data-dir", quoted_value("/var/lib/seriatim/node")),
             ("listen", quoted_value("0.0.0.0:7400")),
-            ("advertise", quoted_value(&format!("{}:7400", self.name))),
+            ("advertise", quoted_value(&format!("{}:7400", self.host_name))),
             ("http-listen", quoted_value("0.0.0.0:7480")),
-            ("http-advertise", quoted_value(&format!("{}:7480", self.name))),
+            ("http-advertise", quoted_value(&format!("{}:7480", self.host_name))),
         ]);
-        if deployment.joins_governed_ledger(slot) {
+        if deployment.node_joins_governed_ledger(slot) {
             settings.push(("governed".to_owned(), Some("true".to_owned())));
         }
         // Remove the `accept-state` setting if the node id has changed, because the operator's value applied only to
@@ -79,42 +87,45 @@ impl HostWriter<'_> {
             settings.push(("accept-state".to_owned(), None));
         }
         settings.extend(self.install_certificate(&format!("node-{slot}"), "node", TLS_SETTINGS)?);
-        update(self.directory, &self.host_file_path("node.toml"), " = ", &settings)
+        update_settings_file(self.directory, &self.host_file_path("node.toml"), " = ", &settings)
     }
 
-    fn write_prover(&self, slot: usize, key: &str, storage: &DeploymentStorage) -> anyhow::Result<()> {
+    fn write_prover_config(&self, slot: usize, key: &str, storage: &DeploymentStorage) -> anyhow::Result<()> {
         let deployment = &self.directory.deployment;
         self.copy(key, "prover-signing.key")?;
-        let mut settings = settings([
+        let mut settings = settings_from_pairs([
             ("cluster", quoted_value(&deployment.ledger)),
             ("nodes", quoted_value(self.node_addresses)),
             ("data-dir", quoted_value("/var/lib/seriatim/prover")),
             ("key-file", quoted_value("/etc/seriatim/prover-signing.key")),
         ]);
-        if let Some((_, peer)) = deployment.provers().into_iter().find(|(_, host)| *host != self.name) {
+        if let Some((_, peer)) =
+            deployment.prover_key_files_and_hosts().into_iter().find(|(_, host)| *host != self.host_name)
+        {
             settings.push(("http-listen".to_owned(), quoted_value("0.0.0.0:7680")));
             settings.push(("peers".to_owned(), quoted_value(&format!("{peer}:7680"))));
         }
         if deployment.keep_log.is_some() {
             // A repository in a local directory is readable only on the first host.
-            let archive = deployment.backups.as_deref().filter(|_| slot == 1 || deployment.bucket().is_some());
+            let archive =
+                deployment.backups.as_deref().filter(|_| slot == 1 || deployment.backup_bucket_url().is_some());
             if archive.is_some() {
                 self.copy_backup_secrets(storage)?;
                 self.directory.write(&self.host_file_path("archive.env"), &storage.to_env_file(CONFIG_DIRECTORY))?;
             }
-            settings.extend(settings_file::settings([
+            settings.extend(settings_file::settings_from_pairs([
                 ("archive", archive.and_then(quoted_value)),
                 ("archive-key-file", archive.and(quoted_value("/etc/seriatim/backup.key"))),
                 ("archive-env", archive.and(quoted_value("/etc/seriatim/archive.env"))),
             ]));
         }
         settings.extend(self.install_certificate("prover", "prover", TLS_SETTINGS)?);
-        update(self.directory, &self.host_file_path("prover.toml"), " = ", &settings)
+        update_settings_file(self.directory, &self.host_file_path("prover.toml"), " = ", &settings)
     }
 
-    fn write_backups(&self, repository: String, storage: &DeploymentStorage) -> anyhow::Result<()> {
+    fn write_backup_config(&self, repository: String, storage: &DeploymentStorage) -> anyhow::Result<()> {
         self.copy_backup_secrets(storage)?;
-        let mut settings = settings([
+        let mut settings = settings_from_pairs([
             ("SERIATIM_BACKUP_REPOSITORY", Some(repository)),
             ("SERIATIM_BACKUP_STATE_DIR", Some("/var/lib/seriatim".to_owned())),
             ("SERIATIM_BACKUP_KEY_FILE", Some("/etc/seriatim/backup.key".to_owned())),
@@ -124,15 +135,21 @@ impl HostWriter<'_> {
         settings.extend(archive_variables(&self.directory.deployment, CONFIG_DIRECTORY));
         let file = self.host_file_path("backups.env");
         if !self.directory.path(&file).exists() {
-            settings.push((SNAPSHOT_RETENTION.0.to_owned(), Some(SNAPSHOT_RETENTION.1.to_owned())));
+            settings.push((
+                SNAPSHOT_RETENTION_VARIABLE_AND_DEFAULT.0.to_owned(),
+                Some(SNAPSHOT_RETENTION_VARIABLE_AND_DEFAULT.1.to_owned()),
+            ));
         }
         settings.extend(
-            storage.variables(CONFIG_DIRECTORY).into_iter().map(|(name, value)| (name, Some(quote_if_needed(&value)))),
+            storage
+                .environment_variables(CONFIG_DIRECTORY)
+                .into_iter()
+                .map(|(name, value)| (name, Some(quote_if_needed(&value)))),
         );
         let obsolete_variables = settings_file::read(self.directory, &file)
             .into_iter()
             .filter(|(name, _)| storage.is_obsolete_variable(name));
-        update(
+        update_settings_file(
             self.directory,
             &file,
             "=",
@@ -141,13 +158,13 @@ impl HostWriter<'_> {
     }
 
     fn copy_backup_secrets(&self, storage: &DeploymentStorage) -> anyhow::Result<()> {
-        self.copy(BACKUP_KEY, "backup.key")?;
+        self.copy(BACKUP_KEY_FILE, "backup.key")?;
         // Deploy the previous backup key too. Its presence also allows `deploy/package/install` to replace the host's
         // backup key.
         if self.directory.deployment.has_previous_key {
-            self.copy(PREVIOUS_BACKUP_KEY, "previous-backup.key")?;
+            self.copy(PREVIOUS_BACKUP_KEY_FILE, "previous-backup.key")?;
         }
-        storage.write_files(self.directory, &format!("hosts/{}", self.name))
+        storage.write_files(self.directory, &format!("hosts/{}", self.host_name))
     }
 
     /// Copies a TLS certificate, its key and the CA certificate into the host's directory, and returns the settings for
@@ -157,7 +174,7 @@ impl HostWriter<'_> {
             return Ok(Settings::new());
         }
         let files = [
-            (CA_CERTIFICATE.to_owned(), "ca.crt".to_owned()),
+            (CA_CERTIFICATE_FILE.to_owned(), "ca.crt".to_owned()),
             (format!("secrets/tls/{source}/tls.crt"), format!("{stem}.crt")),
             (format!("secrets/tls/{source}/tls.key"), format!("{stem}.key")),
         ];
@@ -171,7 +188,7 @@ impl HostWriter<'_> {
     }
 
     fn host_file_path(&self, name: &str) -> String {
-        format!("hosts/{}/{name}", self.name)
+        format!("hosts/{}/{name}", self.host_name)
     }
 }
 

@@ -12,8 +12,8 @@ use ledger::governance::GovernedSettings;
 use proto::wire;
 
 use super::deployment::{
-    BACKUP_KEY, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY, Platform, RETAIN_EVERYTHING, SECOND_PROVER_KEY,
-    VALIDATOR_KEY,
+    BACKUP_KEY_FILE, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY_FILE, Platform, RETAIN_EVERYTHING,
+    SECOND_PROVER_KEY_FILE, VALIDATOR_KEY_FILE,
 };
 use super::options::DeploymentOptions;
 use super::{offline, secrets};
@@ -31,12 +31,12 @@ pub(super) fn rebuild_from_offline(
     now: SystemTime,
 ) -> anyhow::Result<DeploymentDirectory> {
     ensure!(
-        path.join(OFFLINE_BACKUP_KEY).exists(),
+        path.join(OFFLINE_BACKUP_KEY_FILE).exists(),
         "{} is missing: copy the deployment's offline/ directory into {}",
-        path.join(OFFLINE_BACKUP_KEY).display(),
+        path.join(OFFLINE_BACKUP_KEY_FILE).display(),
         path.display()
     );
-    let deployment = match Deployment::read(&path.join(offline::COPIES_DIRECTORY))? {
+    let deployment = match Deployment::read(&path.join(offline::OFFLINE_COPIES_DIRECTORY))? {
         Some(copy) => copy,
         None => options.reconstruct_legacy_deployment(now).context(
             "release 0.4.0 stored no settings in offline/, so repeat the options of the first `seriatim init`, with the \
@@ -48,7 +48,7 @@ pub(super) fn rebuild_from_offline(
     directory.restrict_access()?;
     directory.write(REBUILD_MARKER_FILE, "")?;
     offline::restore_from_offline(&directory)?;
-    let deployed_key_files = directory.deployment.signing_keys();
+    let deployed_key_files = directory.deployment.signing_key_files();
     for file in &deployed_key_files {
         ensure!(
             directory.path(file).exists(),
@@ -86,10 +86,10 @@ pub(super) async fn sync_from_cluster(
     let report = state.statuses().filter_map(|status| status.backup.as_ref()).min_by_key(|report| report.age_ms);
     if let Some(repository) = report.and_then(|report| report.repository.as_ref()) {
         ensure!(
-            Repository::is_matching_key(Some(&directory.path(BACKUP_KEY)), &repository.key_check)?,
-            "{OFFLINE_BACKUP_KEY} does not open the cluster's backups: start again with the newest copy of offline/, or \
+            Repository::is_matching_key(Some(&directory.path(BACKUP_KEY_FILE)), &repository.key_check)?,
+            "{OFFLINE_BACKUP_KEY_FILE} does not open the cluster's backups: start again with the newest copy of offline/, or \
              copy the backup process's key to {}",
-            directory.path(BACKUP_KEY).display()
+            directory.path(BACKUP_KEY_FILE).display()
         );
         offline::record_backup_key(directory)?;
         if repository.is_archive {
@@ -97,8 +97,8 @@ pub(super) async fn sync_from_cluster(
         }
     }
     let mut warnings = Vec::new();
-    for file in directory.deployment.signing_keys() {
-        let registered_quorum = if file == VALIDATOR_KEY { &settings.validators } else { &settings.provers };
+    for file in directory.deployment.signing_key_files() {
+        let registered_quorum = if file == VALIDATOR_KEY_FILE { &settings.validators } else { &settings.provers };
         if !registered_quorum.keys.contains(&client::Key::load(&directory.path(file))?.party()) {
             warnings.push(format!(
                 "the ledger does not list {file}. Before you deploy, register it, or replace it with the deployed key and \
@@ -109,7 +109,7 @@ pub(super) async fn sync_from_cluster(
     if settings.provers.keys.len() > 1 && !directory.deployment.second_prover {
         warnings.push(format!(
             "the ledger has several provers, but offline/ describes one. If `seriatim init` added the second, copy its key to \
-             {SECOND_PROVER_KEY}, and pass --second-prover before you deploy"
+             {SECOND_PROVER_KEY_FILE}, and pass --second-prover before you deploy"
         ));
     }
     Ok(warnings)

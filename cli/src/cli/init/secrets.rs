@@ -9,10 +9,10 @@ use seams::shell;
 use tls::{Authority, Identity, OwnFiles, Role};
 
 use super::deployment::{
-    BACKUP_KEY, CA_CERTIFICATE, CA_DIRECTORY, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY, PROVER_KEY,
-    Platform, SECOND_PROVER_KEY, VALIDATOR_KEY,
+    BACKUP_KEY_FILE, CA_CERTIFICATE_FILE, CA_DIRECTORY, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY_FILE,
+    PROVER_KEY_FILE, Platform, SECOND_PROVER_KEY_FILE, VALIDATOR_KEY_FILE,
 };
-use crate::cli::doctor::RENEWAL_PERIOD;
+use crate::cli::doctor::CERTIFICATE_RENEWAL_LEAD_TIME;
 
 /// The validity period of TLS certificates, which matches the default of `seriatim cert issue`.
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 86_400);
@@ -20,12 +20,12 @@ const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 86_400);
 /// Creates the signing keys and the backup key of a new deployment. For an existing deployment, a missing key is an
 /// error, because the ledger or the backup repository may depend on it.
 pub(super) fn ensure_keys(directory: &DeploymentDirectory, previous: Option<&Deployment>) -> anyhow::Result<()> {
-    let second = directory.deployment.second_prover.then_some(SECOND_PROVER_KEY);
-    for name in [VALIDATOR_KEY, PROVER_KEY, BACKUP_KEY].into_iter().chain(second) {
+    let second = directory.deployment.second_prover.then_some(SECOND_PROVER_KEY_FILE);
+    for name in [VALIDATOR_KEY_FILE, PROVER_KEY_FILE, BACKUP_KEY_FILE].into_iter().chain(second) {
         let path = directory.path(name);
         if !path.exists() {
             ensure!(
-                previous.is_none_or(|previous| name == SECOND_PROVER_KEY && !previous.second_prover),
+                previous.is_none_or(|previous| name == SECOND_PROVER_KEY_FILE && !previous.second_prover),
                 "{0} is missing: restore it from offline/. To replace the key on purpose, run `seriatim key {1}` first",
                 path.display(),
                 shell::quote_path(&path)
@@ -35,8 +35,8 @@ pub(super) fn ensure_keys(directory: &DeploymentDirectory, previous: Option<&Dep
         }
         Key::load(&path)?;
     }
-    if previous.is_none() && !directory.path(OFFLINE_BACKUP_KEY).exists() {
-        directory.write(OFFLINE_BACKUP_KEY, &directory.read(BACKUP_KEY)?)?;
+    if previous.is_none() && !directory.path(OFFLINE_BACKUP_KEY_FILE).exists() {
+        directory.write(OFFLINE_BACKUP_KEY_FILE, &directory.read(BACKUP_KEY_FILE)?)?;
     }
     Ok(())
 }
@@ -72,7 +72,11 @@ fn required_certificates(deployment: &Deployment, with_desk_hosts: bool) -> Vec<
     if deployment.platform == Platform::Package && with_desk_hosts {
         desk.extend(deployment.hosts.iter().chain(&deployment.extra_names).cloned());
     }
-    let peers = deployment.provers().into_iter().filter(|_| deployment.second_prover).map(|(_, host)| host.to_owned());
+    let peers = deployment
+        .prover_key_files_and_hosts()
+        .into_iter()
+        .filter(|_| deployment.second_prover)
+        .map(|(_, host)| host.to_owned());
     let non_node_certificates = [
         ("validator", Role::Validator, Vec::new()),
         ("prover", Role::Prover, peers.collect()),
@@ -128,21 +132,22 @@ pub(super) fn ensure_certificates(
     if to_issue.is_empty() {
         return Ok(Vec::new());
     }
-    if is_new && !directory.path(CA_CERTIFICATE).exists() {
+    if is_new && !directory.path(CA_CERTIFICATE_FILE).exists() {
         Authority::open_or_create(&path)?.copy_certificate_to(&directory.path(""))?;
     }
     // Copy the trusted CA file into every certificate's directory. During a CA rotation, the file contains both the old
     // and the new CA.
-    let trusted_ca_pem = directory.read(CA_CERTIFICATE)?;
+    let trusted_ca_pem = directory.read(CA_CERTIFICATE_FILE)?;
     to_issue.iter().try_for_each(|it| directory.write(&format!("secrets/tls/{}/ca.crt", it.name), &trusted_ca_pem))?;
     // Find the certificates to reissue. A desk certificate without host names is reissued only if the CA key is
     // available and `offline/deployment` exists, which implies release 0.5.0 or later.
     let mut outdated_certificates = required_certificates(
         &directory.deployment,
-        directory.path(super::offline::COPIES_DIRECTORY).exists() && path.join("ca.key").exists(),
+        directory.path(super::offline::OFFLINE_COPIES_DIRECTORY).exists() && path.join("ca.key").exists(),
     );
-    outdated_certificates
-        .retain(|certificate| certificate.expiry(directory).is_none_or(|expiry| expiry < now + RENEWAL_PERIOD));
+    outdated_certificates.retain(|certificate| {
+        certificate.expiry(directory).is_none_or(|expiry| expiry < now + CERTIFICATE_RENEWAL_LEAD_TIME)
+    });
     to_issue.retain(|certificate| outdated_certificates.iter().any(|it| it.name == certificate.name));
     let names: Vec<String> = to_issue.iter().map(|certificate| certificate.name.clone()).collect();
     if to_issue.is_empty() {
@@ -165,10 +170,10 @@ pub(super) fn ensure_certificates(
 pub(super) fn check_authority(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     let compact = |file: &str| directory.read(file).map(|text| text.split_whitespace().collect::<String>());
     ensure!(
-        compact(CA_CERTIFICATE)?.contains(&compact(&format!("{CA_DIRECTORY}/ca.crt"))?),
+        compact(CA_CERTIFICATE_FILE)?.contains(&compact(&format!("{CA_DIRECTORY}/ca.crt"))?),
         "{} is not this deployment's CA: replace it with a CA whose certificate is in {}",
         directory.path(CA_DIRECTORY).display(),
-        directory.path(CA_CERTIFICATE).display()
+        directory.path(CA_CERTIFICATE_FILE).display()
     );
     Ok(())
 }

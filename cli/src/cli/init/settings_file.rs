@@ -3,24 +3,25 @@
 
 use super::deployment::{Deployment, DeploymentDirectory};
 
-const OPERATOR_ENV: &str = "operator.env";
-const HEADER: &str = "# Written by `seriatim init`, which updates its own settings and keeps any that you add.";
+const OPERATOR_ENV_FILE: &str = "operator.env";
+const SETTINGS_FILE_HEADER: &str =
+    "# Written by `seriatim init`, which updates its own settings and keeps any that you add.";
 
 /// The names and values of the settings that `init` manages in a file. A value of `None` removes the setting.
 pub(super) type Settings = Vec<(String, Option<String>)>;
 
-pub(super) fn settings<const N: usize>(settings: [(&str, Option<String>); N]) -> Settings {
+pub(super) fn settings_from_pairs<const N: usize>(settings: [(&str, Option<String>); N]) -> Settings {
     settings.map(|(name, value)| (name.to_owned(), value)).into()
 }
 
 /// Writes `settings` into a file, preserving all other lines. `separator` goes between each name and its value.
-pub(super) fn update(
+pub(super) fn update_settings_file(
     directory: &DeploymentDirectory,
     file: &str,
     separator: &str,
     settings: &Settings,
 ) -> anyhow::Result<()> {
-    let text = if directory.path(file).exists() { directory.read(file)? } else { HEADER.to_owned() };
+    let text = if directory.path(file).exists() { directory.read(file)? } else { SETTINGS_FILE_HEADER.to_owned() };
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     for (name, value) in settings {
         let assigns_setting =
@@ -51,9 +52,9 @@ pub(super) fn read_value(directory: &DeploymentDirectory, file: &str, name: &str
 /// which that process finds its keys.
 pub(super) fn archive_variables(deployment: &Deployment, mount: &str) -> Settings {
     let Some(keep_log) = &deployment.keep_log else { return Settings::new() };
-    settings([
+    settings_from_pairs([
         ("SERIATIM_BACKUP_KEEP_LOG", Some(quote_if_needed(keep_log))),
-        ("SERIATIM_BACKUP_CONTINUE_FROM", deployment.previous_repository()),
+        ("SERIATIM_BACKUP_CONTINUE_FROM", deployment.previous_backup_location()),
         (
             "SERIATIM_BACKUP_PREVIOUS_KEY_FILE",
             deployment.has_previous_key.then(|| format!("{mount}/previous-backup.key")),
@@ -72,12 +73,12 @@ pub(super) fn quote_if_needed(value: &str) -> String {
 pub(super) fn write_operator_env(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     let deployment = &directory.deployment;
     let tls = |file| deployment.tls.then(|| directory.quoted_path(&format!("secrets/tls/operator/{file}")));
-    let settings = settings([
+    let settings = settings_from_pairs([
         ("export SERIATIM_LEDGER", Some(deployment.ledger.clone())),
         ("export SERIATIM_ENDPOINTS", Some(quote_if_needed(&deployment.operator_endpoints().join(",")))),
         ("export SERIATIM_TLS_CA", tls("ca.crt")),
         ("export SERIATIM_TLS_CERTIFICATE", tls("tls.crt")),
         ("export SERIATIM_TLS_KEY", tls("tls.key")),
     ]);
-    update(directory, OPERATOR_ENV, "=", &settings)
+    update_settings_file(directory, OPERATOR_ENV_FILE, "=", &settings)
 }

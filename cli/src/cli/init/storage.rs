@@ -8,12 +8,12 @@ use std::path::Path;
 use ::backup::StorageSettings;
 use anyhow::Context;
 
-use super::deployment::{BACKUP_SECRETS_DIRECTORY, Deployment, DeploymentDirectory, Platform, STORAGE_ENV};
+use super::deployment::{BACKUP_SECRETS_DIRECTORY, Deployment, DeploymentDirectory, Platform, STORAGE_ENV_FILE};
 use super::settings_file::quote_if_needed;
 
 /// The object storage environment variables whose values are paths of files that must be deployed. Token files are
 /// excluded, because the platform supplies and rotates them.
-const FILE_VARIABLES: [&str; 6] = [
+const FILE_PATH_ENV_VARIABLES: [&str; 6] = [
     "AWS_CA_BUNDLE",
     "SSL_CERT_FILE",
     "GOOGLE_APPLICATION_CREDENTIALS",
@@ -31,14 +31,14 @@ pub(super) struct DeploymentStorage {
     replaced_settings: Option<StorageSettings>,
     /// The content of each credential or certificate file to deploy, keyed by the environment variable that refers to
     /// it.
-    file_contents: BTreeMap<&'static str, String>,
+    file_contents_by_variable: BTreeMap<&'static str, String>,
 }
 
 impl DeploymentStorage {
     /// Reads the object storage settings from the `--backup-env` file, or else from the copy that an earlier run stored
     /// in the deployment directory.
     pub(super) fn read(directory: &Path, env_file: Option<&Path>, deployment: &Deployment) -> anyhow::Result<Self> {
-        let stored = directory.join(STORAGE_ENV);
+        let stored = directory.join(STORAGE_ENV_FILE);
         let stored = if stored.exists() { StorageSettings::read_file(&stored) } else { Ok(StorageSettings::default()) };
         let (settings, replaced_settings) = match env_file {
             Some(file) => (StorageSettings::read_file(file).context("--backup-env")?, Some(stored.unwrap_or_default())),
@@ -46,11 +46,15 @@ impl DeploymentStorage {
         };
         // Validate the object storage settings. Skip this for settings stored by release 0.4.0, because the operator
         // may have added missing variables directly to the deployed file.
-        if let Some(location) = deployment.bucket().filter(|_| env_file.is_some() || deployment.has_archive()) {
-            settings.check(location).context("the backup process would refuse its storage settings (--backup-env)")?;
+        if let Some(location) =
+            deployment.backup_bucket_url().filter(|_| env_file.is_some() || deployment.has_archive())
+        {
+            settings
+                .validate_for_location(location)
+                .context("the backup process would refuse its storage settings (--backup-env)")?;
         }
         let mut file_contents = BTreeMap::new();
-        for variable in FILE_VARIABLES {
+        for variable in FILE_PATH_ENV_VARIABLES {
             let Some(path) = settings.variables().get(variable).map(Path::new) else { continue };
             let copy = path.file_name().filter(|name| name.to_string_lossy().starts_with(DEPLOYED_FILE_PREFIX));
             let source = match copy {
@@ -64,25 +68,26 @@ impl DeploymentStorage {
                 || format!("reading {}: correct {variable}, and pass --backup-env", source.display());
             file_contents.insert(variable, seams::files::read_text(&source).with_context(read_error_context)?);
         }
-        Ok(Self { settings, replaced_settings, file_contents })
+        Ok(Self { settings, replaced_settings, file_contents_by_variable: file_contents })
     }
 
     /// Saves the object storage settings with file paths that are valid on this machine, so that the operator's own
     /// commands can load them.
     pub(super) fn save(&self, directory: &DeploymentDirectory) -> anyhow::Result<()> {
         self.write_files(directory, BACKUP_SECRETS_DIRECTORY)?;
-        directory.write(STORAGE_ENV, &self.to_env_file(&directory.path(BACKUP_SECRETS_DIRECTORY).to_string_lossy()))
+        directory
+            .write(STORAGE_ENV_FILE, &self.to_env_file(&directory.path(BACKUP_SECRETS_DIRECTORY).to_string_lossy()))
     }
 
     /// Returns the contents of the credential and certificate files to deploy, keyed by file name.
-    pub(super) fn files(&self) -> BTreeMap<String, &str> {
-        self.file_contents.values().map(|content| (deployed_file_name(content), content.as_str())).collect()
+    pub(super) fn contents_by_file_name(&self) -> BTreeMap<String, &str> {
+        self.file_contents_by_variable.values().map(|content| (deployed_file_name(content), content.as_str())).collect()
     }
 
     /// Writes the object storage credential and certificate files into `subdirectory`, and removes old copies that no
     /// variable refers to.
     pub(super) fn write_files(&self, directory: &DeploymentDirectory, subdirectory: &str) -> anyhow::Result<()> {
-        let files = self.files();
+        let files = self.contents_by_file_name();
         files.iter().try_for_each(|(name, content)| directory.write(&format!("{subdirectory}/{name}"), content))?;
         for entry in fs::read_dir(directory.path(subdirectory))? {
             let path = entry?.path();
@@ -96,17 +101,20 @@ impl DeploymentStorage {
 
     /// Returns the object storage environment variables, with the paths of deployed files rewritten to the directory
     /// `mount`.
-    pub(super) fn variables(&self, mount: &str) -> BTreeMap<String, String> {
+    pub(super) fn environment_variables(&self, mount: &str) -> BTreeMap<String, String> {
         let mut variables = self.settings.variables().clone();
-        for (variable, content) in &self.file_contents {
+        for (variable, content) in &self.file_contents_by_variable {
             variables.insert((*variable).to_owned(), format!("{mount}/{}", deployed_file_name(content)));
         }
         variables
     }
 
-    /// Formats [`Self::variables`] as `NAME=VALUE` lines.
+    /// Formats [`Self::environment_variables`] as `NAME=VALUE` lines.
     pub(super) fn to_env_file(&self, mount: &str) -> String {
-        self.variables(mount).iter().map(|(name, value)| format!("{name}={}\n", quote_if_needed(value))).collect()
+        self.environment_variables(mount)
+            .iter()
+            .map(|(name, value)| format!("{name}={}\n", quote_if_needed(value)))
+            .collect()
     }
 
     /// Whether a variable should be deleted because the new `--backup-env` file no longer sets it. This includes any
@@ -122,8 +130,9 @@ impl DeploymentStorage {
 
     pub(super) fn warnings(&self, deployment: &Deployment) -> Vec<String> {
         let is_set = |name: &str| self.settings.variables().contains_key(name);
-        let variables_with_uncopied_files =
-            FILE_VARIABLES.into_iter().filter(|name| is_set(name) && !self.file_contents.contains_key(name));
+        let variables_with_uncopied_files = FILE_PATH_ENV_VARIABLES
+            .into_iter()
+            .filter(|name| is_set(name) && !self.file_contents_by_variable.contains_key(name));
         let mut warnings: Vec<String> = variables_with_uncopied_files
             .map(|name| {
                 format!(
@@ -137,7 +146,7 @@ impl DeploymentStorage {
                 warnings.push(format!("docker-compose 1.29 would alter the value of {name}: use Compose v2 or later"));
             }
         }
-        let is_s3 = deployment.bucket().is_some_and(|location| location.starts_with("s3://"));
+        let is_s3 = deployment.backup_bucket_url().is_some_and(|location| location.starts_with("s3://"));
         if is_s3 && !(is_set("AWS_ACCESS_KEY_ID") && is_set("AWS_SECRET_ACCESS_KEY")) {
             warnings.push(
                 "--backup-env does not set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, so the processes that use \

@@ -42,7 +42,7 @@ impl TestOperator {
         let key = |seed| Key::from_seed([seed; 32]).party().to_string();
         let line = line.replace("A,", &format!("{},", key(1))).replace(",B", &format!(",{}", key(2)));
         let line = format!("init {}", line.replace(",C", &format!(",{}", key(3))));
-        write(&self.path(""), &CommandLine::try_parse_from(line.split_whitespace())?.options, now)
+        create_or_update_deployment(&self.path(""), &CommandLine::try_parse_from(line.split_whitespace())?.options, now)
     }
 
     fn init(&self, line: &str) -> InitSummary {
@@ -168,7 +168,7 @@ fn an_interrupted_first_run_keeps_its_keys_but_a_key_that_is_lost_later_is_not_r
     }
     operator.init(COMPOSE_OPTIONS);
     assert!(keys(&operator).eq(before));
-    fs::remove_file(operator.path(deployment::BACKUP_KEY)).unwrap();
+    fs::remove_file(operator.path(deployment::BACKUP_KEY_FILE)).unwrap();
     assert!(operator.init_error("").contains("backup.key is missing"));
 }
 
@@ -219,12 +219,15 @@ fn new_node_ids_get_certificates_and_can_never_form_a_second_ledger() {
         let settings: NodeSettings = toml::from_str(&operator.read("hosts/b/node.toml")).unwrap();
         NodeConfig::try_from(settings).unwrap()
     };
-    assert_eq!((node().id, node().initialize), (2, true));
+    assert_eq!((node().id, node().may_initialize_cluster), (2, true));
     let own_setting = operator.read("hosts/b/node.toml") + "max-rtt-ms = 80\n";
     fs::write(operator.path("hosts/b/node.toml"), own_setting).unwrap();
     assert_eq!(operator.init("--node-ids 1,4,3").issued_certificates, ["node-2"]);
     operator.init_at("", SystemTime::now() + 3 * DAY).unwrap();
-    assert_eq!((node().id, node().initialize, node().rtt_max), (4, false, Some(Duration::from_millis(80))));
+    assert_eq!(
+        (node().id, node().may_initialize_cluster, node().rtt_max),
+        (4, false, Some(Duration::from_millis(80)))
+    );
     assert_eq!(node().members.to_string(), "1=a:7400,3=c:7400,4=b:7400");
     assert!(operator.init_error("--node-ids 1,2,3").contains("never be reused"));
     assert_eq!(operator.init("--hosts a,b,c,d,e").directory.deployment.node_ids, [1, 4, 3, 5, 6]);

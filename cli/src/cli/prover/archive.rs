@@ -20,14 +20,14 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The archive's location, and the key and storage settings files that are needed to read it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ArchiveAccess {
+pub(super) struct ArchiveAccessConfig {
     pub(super) location: String,
     pub(super) key_file: Option<PathBuf>,
     /// The file with the storage variables. If `None`, the variables are read from the environment.
     pub(super) env_file: Option<PathBuf>,
 }
 
-impl ArchiveAccess {
+impl ArchiveAccessConfig {
     async fn open(&self) -> Result<ArchiveReader, Problem> {
         let storage_error = |reason: String| Problem::new(ProblemKind::StorageFailed, reason);
         let settings = match &self.env_file {
@@ -36,7 +36,7 @@ impl ArchiveAccess {
             }
             None => StorageSettings::from_environment(),
         };
-        let open_result = Repository::open_with(&self.location, self.key_file.as_deref(), &settings).await;
+        let open_result = Repository::open_with_settings(&self.location, self.key_file.as_deref(), &settings).await;
         let repository = open_result
             .map_err(|fault| storage_error(fault.to_string().replace("--key-file", "--archive-key-file")))?;
         Ok(ArchiveReader::new(repository.with_retry_timeout(RETRY_TIMEOUT)))
@@ -47,12 +47,12 @@ impl ArchiveAccess {
 /// current key and settings files.
 #[derive(Debug)]
 pub(super) struct LazyArchive {
-    access: ArchiveAccess,
+    access: ArchiveAccessConfig,
     reader: Mutex<Option<ArchiveReader>>,
 }
 
 impl LazyArchive {
-    pub(super) fn new(access: ArchiveAccess) -> Self {
+    pub(super) fn new(access: ArchiveAccessConfig) -> Self {
         Self { access, reader: Mutex::new(None) }
     }
 
@@ -75,15 +75,15 @@ impl LogArchive for LazyArchive {
         self.read(|reader| reader.contents()).boxed()
     }
 
-    fn batches(&self, first: u64) -> ArchiveReadFuture<'_, Vec<BatchRecord>> {
-        self.read(move |reader| reader.batches(first)).boxed()
+    fn read_batches_from(&self, first: u64) -> ArchiveReadFuture<'_, Vec<BatchRecord>> {
+        self.read(move |reader| reader.read_batches_from(first)).boxed()
     }
 
-    fn attestations(&self, first: u64, last: u64) -> ArchiveReadFuture<'_, Vec<Numbered>> {
-        self.read(move |reader| reader.attestations(first, last)).boxed()
+    fn read_attestations(&self, first: u64, last: u64) -> ArchiveReadFuture<'_, Vec<Numbered>> {
+        self.read(move |reader| reader.read_attestations(first, last)).boxed()
     }
 
-    fn subtrees(&self, requested: BTreeSet<Subtree>) -> ArchiveReadFuture<'_, SubtreeHashes> {
-        self.read(move |reader| reader.subtrees(requested)).boxed()
+    fn read_subtree_hashes(&self, requested: BTreeSet<Subtree>) -> ArchiveReadFuture<'_, SubtreeHashes> {
+        self.read(move |reader| reader.read_subtree_hashes(requested)).boxed()
     }
 }

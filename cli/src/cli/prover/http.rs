@@ -77,7 +77,7 @@ async fn serve_checkpoint(
 ) -> Result<Response, HttpFailure> {
     let peer = request_peer(request.extensions());
     // A plaintext request needs no access check, because a prover without a certificate cannot read a private ledger.
-    if peer != Peer::Plain && !has_full_read_access(peer) && ledger.is_private().await? {
+    if peer != Peer::WithoutTls && !has_full_read_access(peer) && ledger.is_private().await? {
         require_full_read_access(peer, "downloading a prover checkpoint")?;
     }
     let before = request.uri().query().and_then(|query| query.split('&').find_map(|it| it.strip_prefix("before=")));

@@ -54,7 +54,11 @@ impl Metrics for ProverMetrics {
             "1 if the prover is stuck (see its log for the cause)",
             u64::from(self.0.stuck_reason.is_some()),
         )?;
-        writer.gauge("proof_faulty_nodes", "Nodes that sent wrong data", to_metric_value(self.0.faulty_nodes.len()))?;
+        writer.gauge(
+            "proof_faulty_nodes",
+            "Nodes that sent wrong data",
+            to_metric_value(self.0.faults_by_node_address.len()),
+        )?;
         self.write_progress(writer)?;
         self.write_proving_statistics(writer)
     }

@@ -27,13 +27,13 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 pub(in crate::cli) const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 /// The initial and the maximum delay between probes of the peer provers and the archive. The initial delay is short,
 /// because the peers and the backup process start at about the same time as this prover.
-const PROBE_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+const RECOVERY_PROBE_DELAY_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
 pub(super) struct ProverStatusReporter {
-    pub(super) cluster: String,
-    pub(super) key: Party,
+    pub(super) cluster_name: String,
+    pub(super) prover_public_key: Party,
     pub(super) nodes: Vec<(String, Arc<dyn LedgerApi>)>,
-    pub(super) ledger: Client,
+    pub(super) ledger_client: Client,
     pub(super) tls: Option<TlsIdentity>,
     pub(super) health: HealthMonitor,
     pub(super) peers: Vec<PeerProver>,
@@ -46,7 +46,7 @@ impl ProverStatusReporter {
         let report_loop = async {
             loop {
                 let latest = recovery.borrow().clone();
-                tokio::join!(self.report(latest), sleep(REPORT_INTERVAL));
+                tokio::join!(self.send_report(latest), sleep(REPORT_INTERVAL));
             }
         };
         tokio::select! {
@@ -58,9 +58,9 @@ impl ProverStatusReporter {
 
     /// Sends the prover's report to every node. Failures are ignored, because a node may be down or too old to accept
     /// reports.
-    async fn report(&self, recovery: wire::ProverReport) {
+    async fn send_report(&self, recovery: wire::ProverReport) {
         let health = Some(health_details(&self.health.report(), self.tls.as_ref()));
-        let report = &wire::ProverReport { key: canonical_bytes(&self.key).into(), health, ..recovery };
+        let report = &wire::ProverReport { key: canonical_bytes(&self.prover_public_key).into(), health, ..recovery };
         let reports = self.nodes.iter().map(|(address, node)| async move {
             if let Ok(Err(problem)) = timeout(REPORT_INTERVAL, node.report_prover(report.clone())).await {
                 tracing::debug!(address, %problem, "a node did not accept the prover's report");
@@ -71,29 +71,30 @@ impl ProverStatusReporter {
 
     async fn probe_loop(&self, recovery: &watch::Sender<wire::ProverReport>) -> Infallible {
         recovery.send_modify(|it| it.recovery_problems.push("its peers and archive have not responded yet".to_owned()));
-        let mut pause = PROBE_BACKOFF.0;
+        let mut pause = RECOVERY_PROBE_DELAY_BOUNDS.0;
         loop {
             // Probe the peers and the archive only if the ledger is reachable. An unreachable ledger is reported as a
             // separate health condition.
-            if let Ok(coverage) = self.ledger.coverage(Consistency::Local).await {
+            if let Ok(coverage) = self.ledger_client.proof_coverage(Consistency::Local).await {
                 let report = self.probe_recovery_sources(&coverage).await;
                 let problems = report.recovery_problems.join("; ");
                 let had_problems = !recovery.send_replace(report).recovery_problems.is_empty();
-                if !problems.is_empty() && (!had_problems || pause == PROBE_BACKOFF.0) {
+                if !problems.is_empty() && (!had_problems || pause == RECOVERY_PROBE_DELAY_BOUNDS.0) {
                     tracing::warn!(problems, "this prover might not recover from the loss of its disk");
                 }
-                pause = PROBE_BACKOFF.1.min(pause + PROBE_BACKOFF.0);
+                pause = RECOVERY_PROBE_DELAY_BOUNDS.1.min(pause + RECOVERY_PROBE_DELAY_BOUNDS.0);
             }
             sleep(pause).await;
         }
     }
 
     async fn probe_recovery_sources(&self, coverage: &ProofCoverage) -> wire::ProverReport {
-        let pruned_batches = BatchSet::from(1..=coverage.earliest_evidence_batch.saturating_sub(1));
+        let pruned_batches = BatchSet::from(1..=coverage.earliest_batch_with_evidence.saturating_sub(1));
         let probes = join_all(self.peers.iter().map(|peer| self.probe_peer(peer, &pruned_batches))).await;
         // Count the distinct keys of other provers, because `--peers` may include this prover, or list one prover
         // twice.
-        let peer_keys: BTreeSet<_> = probes.iter().flatten().filter(|key| **key != self.key.to_string()).collect();
+        let peer_keys: BTreeSet<_> =
+            probes.iter().flatten().filter(|key| **key != self.prover_public_key.to_string()).collect();
         let mut report = wire::ProverReport {
             reachable_peers: peer_keys.len().try_into().unwrap_or(u32::MAX),
             ..Default::default()
@@ -126,7 +127,7 @@ impl ProverStatusReporter {
     /// then could this prover recover from that prover's checkpoint and the nodes' retained history.
     async fn probe_peer(&self, peer: &PeerProver, pruned: &BatchSet) -> anyhow::Result<String> {
         let status = peer.status().await?;
-        ensure!(status.cluster == self.cluster, "it proves another ledger");
+        ensure!(status.cluster == self.cluster_name, "it proves another ledger");
         ensure!(status.replayed_batch >= pruned.last(), "it is stuck, unregistered or behind pruning");
         Ok(status.key)
     }

@@ -8,10 +8,12 @@ use std::time::Duration;
 use clap::Args;
 use ledger::Party;
 use serde::{Deserialize, Serialize};
-use service::settings::{AddressList, ConfigFault, LogFormat, cluster_name, loopback_address, tls_files, trim_setting};
+use service::settings::{
+    AddressList, ConfigFault, LogFormat, loopback_address, resolve_cluster_name, tls_files, trim_setting,
+};
 use tls::Files;
 
-use super::archive::ArchiveAccess;
+use super::archive::ArchiveAccessConfig;
 
 service::settings! {
     /// A prover's settings from flags, environment variables or a file, before defaults are applied.
@@ -87,25 +89,25 @@ service::settings! {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct ProverConfig {
     /// The ledger's name.
-    pub(super) cluster: String,
+    pub(super) cluster_name: String,
     /// The listen address of the prover's HTTP server.
     pub(super) http_listen: SocketAddr,
     /// The nodes that the prover follows.
-    pub(super) nodes: AddressList,
+    pub(super) node_addresses: AddressList,
     /// The directory of the prover's data.
     pub(super) data_dir: PathBuf,
     /// The file with the prover's private key.
     pub(super) key_file: PathBuf,
     /// The value of `--accept-lost`, which allows the prover to start although the named state was lost.
-    pub(super) accept_lost: Option<String>,
+    pub(super) accepted_state_losses: Option<String>,
     /// The TLS certificate files. If `None`, connections are unencrypted.
     pub(super) tls: Option<Files>,
     /// Another prover's checkpoint to start from, if this prover has none yet.
     pub(super) initial_checkpoint: Option<PathBuf>,
     /// The HTTP addresses of the provers from which this prover can download a checkpoint.
-    pub(super) peers: Vec<String>,
+    pub(super) peer_addresses: Vec<String>,
     /// The archive that pruned batches are read from.
-    pub(super) archive: Option<ArchiveAccess>,
+    pub(super) archive: Option<ArchiveAccessConfig>,
     /// This prover's previous public key, after a key rotation.
     pub(super) previous_key: Option<Party>,
     /// The shortest time between two attestations.
@@ -127,16 +129,21 @@ impl TryFrom<ProverConfigSettings> for ProverConfig {
         let key_file = non_empty_setting("--archive-key-file", settings.archive_key_file)?.map(PathBuf::from);
         let env_file = non_empty_setting("--archive-env", settings.archive_env)?.map(PathBuf::from);
         Ok(Self {
-            cluster: cluster_name(settings.cluster)?,
+            cluster_name: resolve_cluster_name(settings.cluster)?,
             http_listen: settings.http_listen.unwrap_or_else(|| loopback_address(7680)),
-            nodes: nodes.map_or_else(local_node, Ok)?,
+            node_addresses: nodes.map_or_else(local_node, Ok)?,
             key_file: settings.key_file.unwrap_or_else(|| data_dir.join("prover.key")),
-            accept_lost: settings.accept_lost,
+            accepted_state_losses: settings.accept_lost,
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             data_dir,
             initial_checkpoint: settings.replay_copy,
-            peers: settings.peers.iter().flat_map(AddressList::as_slice).map(|peer| peer.as_str().to_owned()).collect(),
-            archive: non_empty_setting("--archive", settings.archive)?.map(|location| ArchiveAccess {
+            peer_addresses: settings
+                .peers
+                .iter()
+                .flat_map(AddressList::as_slice)
+                .map(|peer| peer.as_str().to_owned())
+                .collect(),
+            archive: non_empty_setting("--archive", settings.archive)?.map(|location| ArchiveAccessConfig {
                 location,
                 key_file,
                 env_file,

@@ -58,7 +58,7 @@ parts of the checkpoint that later batches use. The rest is not verified, and wi
 of the checkpoint is verified.
 
 Exit codes: 0 all checks passed, 1 a check failed or could not be run.")]
-pub(crate) struct LedgerArguments {
+pub(crate) struct VerifyLedgerArguments {
     #[command(flatten)]
     endpoints: Endpoints,
     #[command(flatten)]
@@ -88,7 +88,7 @@ pub(crate) struct LedgerArguments {
     json: bool,
 }
 
-pub(super) async fn run(arguments: LedgerArguments) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(arguments: VerifyLedgerArguments) -> anyhow::Result<ExitCode> {
     let summary = Box::pin(arguments.audit()).await.inspect_err(|fault| print_fault(fault, arguments.json))?;
     summary.warnings().for_each(|warning| eprintln!("warning: {}", client::visible_text(&warning)));
     if arguments.json {
@@ -108,18 +108,18 @@ pub(super) async fn run(arguments: LedgerArguments) -> anyhow::Result<ExitCode> 
     Ok(ExitCode::SUCCESS)
 }
 
-impl LedgerArguments {
+impl VerifyLedgerArguments {
     async fn audit(&self) -> anyhow::Result<AuditSummary> {
         let mut trust_context = self.trust.load()?;
         let archive = self.archive.source.open().await?;
         let client = self.client(trust_context.cluster()).await?.with_archive(archive.clone());
-        let (saved, start) = match self.archive.load(trust_context.cluster())? {
+        let (saved, start) = match self.archive.load_saved_audit(trust_context.cluster())? {
             Some((saved, replay)) => (Some(saved), replay),
             None => (None, start_replay(self.replay_copy.as_deref(), trust_context.cluster())?),
         };
         let start_batch = saved.as_ref().map_or(start.frontier().batch, |saved| saved.start_batch);
-        let update = trust_context.update(&client).await?;
-        let options = self.options(&trust_context, start_batch, &client).await?;
+        let update = trust_context.update_trust_file(&client).await?;
+        let options = self.audit_options(&trust_context, start_batch, &client).await?;
         check_checkpoint(&client, archive.as_deref(), start.frontier()).await?;
 
         let mut file = self.save_evidence.as_deref().map(EvidenceWriter::create).transpose()?;
@@ -143,7 +143,8 @@ impl LedgerArguments {
             let audit = ArchiveAudit::begin(&client, &**archive, trust, &options, (start, saved_progress))
                 .await
                 .map_err(|problem| simplify_archive_error(problem.into()))?;
-            let (report, findings) = self.archive.run(audit, SavedAudit::new(start_batch, &options), on_record).await?;
+            let (report, findings) =
+                self.archive.run_audit(audit, SavedAudit::new(start_batch, &options), on_record).await?;
             (report, Some(findings))
         } else {
             let start = if self.resume { AuditStart::Resume(start) } else { AuditStart::Copy(start) };
@@ -161,20 +162,20 @@ impl LedgerArguments {
         } else {
             Vec::new()
         };
-        let record = CoverageFindings { archive, coverage: client.coverage(Consistency::Local).await? };
+        let record = CoverageFindings { archive, coverage: client.proof_coverage(Consistency::Local).await? };
         Ok(AuditSummary::new(trust_context, update, options, start_batch, report, supplies, record))
     }
 
     /// Connects to the configured endpoints. The other cluster members, as reported by those endpoints, are added as
     /// fallbacks.
     async fn client(&self, cluster: ClusterId) -> anyhow::Result<Client> {
-        let members = self.endpoints.client()?.ledger(cluster).connect()?.fetch_cluster().await?.members;
+        let members = self.endpoints.client_builder()?.ledger(cluster).connect()?.fetch_cluster().await?.members;
         let is_given =
             |address: &String| self.endpoints.addresses.iter().any(|given| given.rsplit("://").next() == Some(address));
         let fallback_addresses = members.into_iter().map(|member| member.address).filter(|address| !is_given(address));
         Ok(self
             .endpoints
-            .client()?
+            .client_builder()?
             .ledger(cluster)
             .fallback_endpoints(fallback_addresses.take(FALLBACK_MEMBERS_MAX))
             .connect()?)
@@ -182,7 +183,12 @@ impl LedgerArguments {
 
     /// Builds the audit options. By default, the range runs from the checkpoint to the newest batch. With provers, the
     /// range ends at the last batch that enough provers have attested, because newer batches may not be attested yet.
-    async fn options(&self, trusted: &TrustContext, start_batch: u64, client: &Client) -> anyhow::Result<AuditOptions> {
+    async fn audit_options(
+        &self,
+        trusted: &TrustContext,
+        start_batch: u64,
+        client: &Client,
+    ) -> anyhow::Result<AuditOptions> {
         let first_batch = self.from.unwrap_or(start_batch + 1);
         let mut options = trusted.audit_options(client, first_batch).await?;
         if self.to.is_some() {
@@ -205,7 +211,7 @@ async fn check_checkpoint(client: &Client, archive: Option<&dyn LogArchive>, end
     }
     let from_node = async { client.evidence(end.batch).await.ok()?.next().await?.ok() };
     let record = match (timeout(CHECKPOINT_BATCH_TIMEOUT, from_node).await.ok().flatten(), archive) {
-        (None, Some(archive)) => archive.batches(end.batch).await?.into_iter().next(),
+        (None, Some(archive)) => archive.read_batches_from(end.batch).await?.into_iter().next(),
         (from_node, _) => from_node,
     };
     ensure!(

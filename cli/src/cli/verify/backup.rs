@@ -64,7 +64,7 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
     let file = open_trust_file(&arguments).inspect_err(|fault| print_fault(fault, as_json))?;
     let trusted_ledger = file.as_ref().map(|file| (file.trust().name().to_owned(), file.trust().newest().head));
     let (backup, pin) =
-        arguments.recovery.open(&arguments.directory).await.map_err(|fault| backup_error(fault, as_json))?;
+        arguments.recovery.open_backup(&arguments.directory).await.map_err(|fault| backup_error(fault, as_json))?;
     let verify_result =
         tokio::task::spawn_blocking(move || verify(backup, &arguments, known_head, trusted_ledger)).await?;
     let (backup, contents, has_head) = verify_result.map_err(|fault| backup_error(fault, as_json))?;
@@ -76,7 +76,7 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
     if as_json {
         let view = json!({
             "valid": true,
-            "cluster": manifest.cluster(),
+            "cluster": manifest.cluster_name(),
             "origin": manifest.origin(),
             "head": json::head(head),
             "live_outputs": contents.unspent_output_count,
@@ -165,7 +165,11 @@ fn collect_assumptions(
         } else {
             let keys = file.trust().keys();
             ensure!(
-                keys.nodes.keys.iter().chain(&keys.governors.keys).any(|key| contents.keys.contains(key)),
+                keys.nodes
+                    .keys
+                    .iter()
+                    .chain(&keys.governors.keys)
+                    .any(|key| contents.node_and_governor_keys.contains(key)),
                 "the backup contains neither the trust file's newest head nor any of its node or governor keys, \
                  so it may belong to another ledger with the same name. If all keys have been replaced since the \
                  backup, verify it with --head instead of a trust file"
@@ -198,7 +202,7 @@ fn format_summary(backup: &Backup, contents: &BackupContents) -> String {
          {} unspent outputs, which match the head's digest; history from batch {}, with {} valid signatures\n  \
          {} validators, {} required; {} provers\n  \
          numbers of nodes used so far: {}",
-        manifest.cluster(),
+        manifest.cluster_name(),
         origin.node,
         origin.role,
         origin.taken_at,

@@ -8,7 +8,7 @@ use client::verdict::{ExpectedAmount, ProofVerdict, SettlementExpectation};
 use client::{AddressBook, DecimalAmount, ReferenceForms, quoted_text};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum ExpectedState {
+enum ExpectedSettlementState {
     Settled,
     Proposed,
     Rejected,
@@ -24,7 +24,7 @@ pub(super) struct ExpectationArguments {
     /// Exit with 1 unless the file proves this verdict. `committed` and `failed` describe only the transaction's
     /// outcome, not whether a settlement took place
     #[arg(long, value_name = "VERDICT", ignore_case = true)]
-    expect: Option<ExpectedState>,
+    expect: Option<ExpectedSettlementState>,
     /// Exit with 1 if the file states anything that cannot be verified, such as a name that is not in your address book
     #[arg(long)]
     pub(super) strict: bool,
@@ -71,20 +71,21 @@ impl ExpectationArguments {
 
     pub(super) fn expectation(&self, book: &AddressBook) -> anyhow::Result<SettlementExpectation> {
         ensure!(
-            !self.has_legs() || !matches!(self.expect, Some(ExpectedState::Committed | ExpectedState::Failed)),
+            !self.has_legs()
+                || !matches!(self.expect, Some(ExpectedSettlementState::Committed | ExpectedSettlementState::Failed)),
             "--leg cannot be combined with --expect committed or failed, because a committed transaction may be \
              only a proposal. To check that the legs were paid, use --expect settled"
         );
         let mut expectation = SettlementExpectation::default();
         if let Some(state) = self.expect {
             expectation = expectation.state(match state {
-                ExpectedState::Settled => ProofVerdict::Settled,
-                ExpectedState::Proposed => ProofVerdict::Proposed,
-                ExpectedState::Rejected => ProofVerdict::Rejected,
-                ExpectedState::Withdrawn => ProofVerdict::Withdrawn,
-                ExpectedState::Expired => ProofVerdict::Expired,
-                ExpectedState::Committed => ProofVerdict::Committed,
-                ExpectedState::Failed => ProofVerdict::Failed,
+                ExpectedSettlementState::Settled => ProofVerdict::Settled,
+                ExpectedSettlementState::Proposed => ProofVerdict::Proposed,
+                ExpectedSettlementState::Rejected => ProofVerdict::Rejected,
+                ExpectedSettlementState::Withdrawn => ProofVerdict::Withdrawn,
+                ExpectedSettlementState::Expired => ProofVerdict::Expired,
+                ExpectedSettlementState::Committed => ProofVerdict::Committed,
+                ExpectedSettlementState::Failed => ProofVerdict::Failed,
             });
         }
         if let Some(reference) = &self.reference {

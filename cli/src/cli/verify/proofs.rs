@@ -102,7 +102,7 @@ pub(super) fn verify_attestation(arguments: &AttestationArguments) -> anyhow::Re
             json!({
                 "valid": verdict.is_proved(),
                 "replayed": was_replayed,
-                "attestation": json::attestation(0, &attestation),
+                "attestation": json::attestation_to_json(0, &attestation),
                 "taken_on_trust": assumptions.to_json(),
             })
         );

@@ -20,7 +20,7 @@ pub(super) struct AssetSupply {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AssetDecimals {
     /// The required number of trusted nodes signed the asset's decimals.
-    Signed(u8),
+    Verified(u8),
     /// A node reported the decimals, but too few trusted nodes signed them.
     Unverified(u8),
     /// The issuer has not published the asset's decimals, or no node responded.
@@ -48,7 +48,7 @@ async fn fetch_decimals(asset: &AssetType, client: &Client, nodes: &TrustedNodes
         Ok(Some(signed)) if (signed.first.cluster, signed.first.description.asset) == (nodes.cluster, *asset) => {
             let decimals = signed.first.description.decimals;
             let is_signed = signed.signers_among(&nodes.keys) >= nodes.required.max(1);
-            if is_signed { AssetDecimals::Signed(decimals) } else { AssetDecimals::Unverified(decimals) }
+            if is_signed { AssetDecimals::Verified(decimals) } else { AssetDecimals::Unverified(decimals) }
         }
         // Fall back to the unsigned asset description, because nodes of earlier releases do not sign descriptions.
         Ok(Some(_)) | Err(_) => match client.description(asset, Consistency::Linearizable).await {
@@ -65,7 +65,7 @@ impl AssetSupply {
 
     const fn decimals(&self) -> Option<u8> {
         match self.decimals {
-            AssetDecimals::Signed(decimals) | AssetDecimals::Unverified(decimals) => Some(decimals),
+            AssetDecimals::Verified(decimals) | AssetDecimals::Unverified(decimals) => Some(decimals),
             AssetDecimals::Unknown => None,
         }
     }
@@ -84,7 +84,7 @@ impl AssetSupply {
             "issuer": self.asset.issuer.to_string(),
             "minor_units": self.minor_units.to_string(),
             "decimals": self.decimals(),
-            "decimals_signed": matches!(self.decimals, AssetDecimals::Signed(_)),
+            "decimals_signed": matches!(self.decimals, AssetDecimals::Verified(_)),
             "amount": self.decimals().map(|decimals| with_decimals(&self.minor_units, decimals)),
         })
     }

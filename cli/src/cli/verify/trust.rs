@@ -126,7 +126,7 @@ impl TrustArguments {
 
 impl TrustContext {
     /// The ledger's name.
-    pub(super) fn name(&self) -> &str {
+    pub(super) fn ledger_name(&self) -> &str {
         match &self.source {
             TrustSource::File(file) => file.trust().name(),
             TrustSource::Flags { name, .. } => name,
@@ -134,7 +134,7 @@ impl TrustContext {
     }
 
     pub(super) fn cluster(&self) -> ClusterId {
-        ClusterId::of_name(self.name())
+        ClusterId::of_name(self.ledger_name())
     }
 
     pub(super) const fn has_file(&self) -> bool {
@@ -146,7 +146,7 @@ impl TrustContext {
     }
 
     /// Updates the trust file, if there is one.
-    pub(super) async fn update(&mut self, client: &Client) -> anyhow::Result<Option<TrustUpdate>> {
+    pub(super) async fn update_trust_file(&mut self, client: &Client) -> anyhow::Result<Option<TrustUpdate>> {
         let TrustSource::File(file) = &mut self.source else { return Ok(None) };
         let previous_fingerprint = file.trust().fingerprint();
         let update = with_waiting_notice(file.update(client, Acceptance::default())).await?;
@@ -280,7 +280,7 @@ impl TrustContext {
     }
 
     /// Records an unverified assumption, worded as a clause that begins with "that".
-    pub(super) fn assume(&mut self, clause: impl Into<String>) {
+    pub(super) fn add_assumption(&mut self, clause: impl Into<String>) {
         self.assumptions.add(clause);
     }
 

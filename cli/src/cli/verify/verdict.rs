@@ -46,7 +46,7 @@ pub(super) fn invalid_file_error(file_kind: &str, fault: &InvalidFile, trusted: 
         ..
     } = fault
     {
-        format!("it is not from a ledger named {}", quoted_text(trusted.name()))
+        format!("it is not from a ledger named {}", quoted_text(trusted.ledger_name()))
     } else if let InvalidFile::Transaction { fault: InvalidProof::OtherTransaction, .. } = fault {
         "the transaction in the file does not match the proved transaction id".to_owned()
     } else if matches!(fault, InvalidFile::Unreadable(_)) {
@@ -136,14 +136,14 @@ impl<'a> FileReport<'a> {
     fn record_assumptions(&self, trusted: &mut TrustContext) {
         let transactions = &self.file.transactions;
         if transactions.iter().any(|it| it.provers.is_empty()) {
-            trusted.assume("that the nodes computed the correct outcome (no prover attestation was checked)");
+            trusted.add_assumption("that the nodes computed the correct outcome (no prover attestation was checked)");
         }
         if transactions.iter().any(|it| it.signature_provers.is_empty()) {
-            trusted.assume("that the validators verified the signatures of all other transactions in the log");
+            trusted.add_assumption("that the validators verified the signatures of all other transactions in the log");
         }
         if *self.address_book != AddressBook::default() {
             let path = self.arguments.address_book_path().display().to_string();
-            trusted.assume(format!("that the address book {} has the right names", visible_text(&path)));
+            trusted.add_assumption(format!("that the address book {} has the right names", visible_text(&path)));
         }
     }
 
@@ -175,7 +175,7 @@ impl<'a> FileReport<'a> {
         if unselected_count > 0 {
             println!("  other settlements in the file, not covered by the verdict: {unselected_count}");
         }
-        self.file.transactions.iter().for_each(|transaction| print_transaction(transaction, trusted.name()));
+        self.file.transactions.iter().for_each(|transaction| print_transaction(transaction, trusted.ledger_name()));
         if self.arguments.has_expected_state() {
             println!("{}", if self.unmet_expectation.is_none() { "as expected" } else { "NOT as expected" });
         }

@@ -36,10 +36,7 @@ pub(super) fn add_or_list(
     if as_json {
         println!("{}", json!({ "file": file, "parties": parties, "assets": assets, "keys": keys }));
     } else if name.is_some() {
-        eprintln!(
-            "written to {}",
-            if is_key { key_names::path_for_address_book(file) } else { file.to_owned() }.display()
-        );
+        eprintln!("written to {}", if is_key { key_names::key_names_path(file) } else { file.to_owned() }.display());
     } else {
         parties.iter().for_each(|(name, address)| println!("{name:<16} {address}"));
         assets.iter().for_each(|(symbol, issuer)| println!("{symbol:<16} issued by {issuer}"));

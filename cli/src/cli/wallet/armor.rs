@@ -11,7 +11,7 @@ pub(super) const ACCEPTANCE_KIND: &str = "ACCEPTANCE";
 pub(super) const REQUEST_KIND: &str = "REQUEST";
 
 /// Advice for each kind of file, shown when the file is passed to the wrong command.
-const ADVICE_BY_KIND: [(&str, &str); 3] = [
+const USAGE_HINT_BY_FILE_KIND: [(&str, &str); 3] = [
     (OFFER_KIND, "an offer, which the other party must `countersign` first"),
     (ACCEPTANCE_KIND, "an acceptance: use it with `submit` or `outcome`"),
     (REQUEST_KIND, "a signing request: use it with `request sign` or `request submit`"),
@@ -56,7 +56,7 @@ pub(super) fn decode(text: &str, kind: &str, version_max: u8) -> Result<(u8, Vec
     let block = match text.split(&begin(kind)).skip(1).collect::<Vec<_>>()[..] {
         [block] => block,
         [] => {
-            return Err(match ADVICE_BY_KIND.iter().find(|(other, _)| text.contains(&begin(other))) {
+            return Err(match USAGE_HINT_BY_FILE_KIND.iter().find(|(other, _)| text.contains(&begin(other))) {
                 Some((_, advice)) => format!("the file contains {advice}"),
                 None => format!("the file has no line BEGIN SERIATIM {kind}"),
             });

@@ -3,12 +3,12 @@
 use std::io::{self, Write};
 
 use anyhow::bail;
-use desk_engine::FileQuestion;
+use desk_engine::AmbiguityQuestion;
 use seams::shell;
 
 /// Formats a question and its choices, each with the shell-quoted option that selects it.
-pub(super) fn question_text(question: &FileQuestion) -> String {
-    let option = question.option.replace('_', "-");
+pub(super) fn question_text(question: &AmbiguityQuestion) -> String {
+    let option = question.resolving_option_name.replace('_', "-");
     let readings = (1..).zip(&question.interpretations).map(|(number, it)| {
         let choice = shell::quote(&it.option_value);
         format!(
@@ -21,7 +21,7 @@ pub(super) fn question_text(question: &FileQuestion) -> String {
 }
 
 /// Prompts the user to choose an interpretation of the file. There is no default, because any default would be a guess.
-pub(super) fn prompt_for_choice(question: &FileQuestion) -> anyhow::Result<String> {
+pub(super) fn prompt_for_choice(question: &AmbiguityQuestion) -> anyhow::Result<String> {
     writeln!(io::stderr(), "{}", question_text(question))?;
     loop {
         write!(io::stderr(), "Which option applies to the whole file? Type its number, or q if none does: ")?;

@@ -17,10 +17,10 @@ use crate::cli::naming::NameFormatter;
 
 /// The change that one transaction made to a party's holdings.
 pub(super) struct HistoryEntry {
-    record: OutcomeRecord,
+    outcome_record: OutcomeRecord,
     net_changes: BTreeMap<AssetType, i128>,
     /// For each asset, the parties that paid this party or were paid by it.
-    counterparties: BTreeMap<AssetType, BTreeSet<Party>>,
+    counterparties_by_asset: BTreeMap<AssetType, BTreeSet<Party>>,
     /// The settlement references in this transaction that involve the wallet's party, each paired with the party that
     /// owns the reference.
     references: Vec<(Party, SettlementReference)>,
@@ -93,9 +93,9 @@ fn changes_in_batch(party: Party, update: &Update) -> Vec<HistoryEntry> {
     let entry_of = |record: &OutcomeRecord| {
         let net = by_sequence.get(&record.sequence)?.clone();
         Some(HistoryEntry {
-            record: record.clone(),
+            outcome_record: record.clone(),
             net_changes: net,
-            counterparties: BTreeMap::new(),
+            counterparties_by_asset: BTreeMap::new(),
             references: Vec::new(),
         })
     };
@@ -104,7 +104,7 @@ fn changes_in_batch(party: Party, update: &Update) -> Vec<HistoryEntry> {
 
 /// Fetches the transaction, and adds its counterparties and references to the history entry.
 async fn with_counterparties(client: &Client, party: Party, change: HistoryEntry) -> anyhow::Result<HistoryEntry> {
-    let status = client.transaction(&change.record.transaction, Consistency::Local, true).await?;
+    let status = client.transaction(&change.outcome_record.transaction, Consistency::Local, true).await?;
     // Return the entry unchanged if the transaction body is unavailable, because it was just pruned or the node is
     // lagging.
     let Some(body) = status.body else { return Ok(change) };
@@ -143,11 +143,15 @@ async fn with_counterparties(client: &Client, party: Party, change: HistoryEntry
         }
     }
     let for_party = change
-        .record
+        .outcome_record
         .events(&decoded_transaction)
         .into_iter()
         .filter(|event| event.parties().any(|participant| participant == party));
-    Ok(HistoryEntry { counterparties, references: for_party.flat_map(|event| event.references).collect(), ..change })
+    Ok(HistoryEntry {
+        counterparties_by_asset: counterparties,
+        references: for_party.flat_map(|event| event.references).collect(),
+        ..change
+    })
 }
 
 /// Formats a log time as an RFC 3339 timestamp.
@@ -162,7 +166,7 @@ impl HistoryEntry {
     }
 
     pub(super) fn to_text(&self, name_formatter: &NameFormatter) -> String {
-        let Self { record, net_changes: net, .. } = self;
+        let Self { outcome_record: record, net_changes: net, .. } = self;
         let movements_text: String =
             net.iter().map(|(asset, quantity)| self.format_movement(asset, *quantity, name_formatter)).collect();
         let references_text: String = self
@@ -197,7 +201,7 @@ impl HistoryEntry {
     }
 
     fn counterparties(&self, asset: &AssetType) -> impl Iterator<Item = &Party> {
-        self.counterparties.get(asset).into_iter().flatten()
+        self.counterparties_by_asset.get(asset).into_iter().flatten()
     }
 
     pub(super) fn to_json(&self) -> Value {
@@ -210,8 +214,8 @@ impl HistoryEntry {
             })
         };
         json!({
-            "record": json::record(&self.record),
-            "time": format_log_time(self.record.log_time),
+            "record": json::record(&self.outcome_record),
+            "time": format_log_time(self.outcome_record.log_time),
             "net": self.net_changes.iter().map(asset).collect::<Vec<_>>(),
             "references": references_json(&self.references),
         })

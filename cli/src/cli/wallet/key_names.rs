@@ -9,12 +9,12 @@ use anyhow::{Context, ensure};
 use client::AddressBook;
 use ledger::policy::PublicKey;
 
-pub(super) fn path_for_address_book(book: &Path) -> PathBuf {
+pub(super) fn key_names_path(book: &Path) -> PathBuf {
     book.with_file_name("key-names.toml")
 }
 
 pub(super) fn load(book: &Path) -> anyhow::Result<BTreeMap<String, PublicKey>> {
-    let file = path_for_address_book(book);
+    let file = key_names_path(book);
     let parse = || -> anyhow::Result<_> {
         let entries: BTreeMap<String, String> = toml::from_str(&read_or_empty(&file)?)?;
         entries.iter().map(|(name, key)| Ok((AddressBook::valid_name(name)?, key.parse()?))).collect()
@@ -25,7 +25,7 @@ pub(super) fn load(book: &Path) -> anyhow::Result<BTreeMap<String, PublicKey>> {
 /// Adds a key name by appending a line, which preserves the file's comments. Fails if the name already refers to
 /// another key.
 pub(super) fn add(book: &Path, name: &str, key: PublicKey) -> anyhow::Result<()> {
-    let (name, file) = (AddressBook::valid_name(name)?, path_for_address_book(book));
+    let (name, file) = (AddressBook::valid_name(name)?, key_names_path(book));
     if let Some((_, existing)) =
         load(book)?.into_iter().find(|(existing, _)| AddressBook::is_same_name(existing, &name))
     {

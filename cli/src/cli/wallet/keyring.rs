@@ -70,10 +70,10 @@ impl AvailableKey {
 /// The key files and party file specified by `--key` and `--sign-with`. They are located without contacting the ledger
 /// or an HSM.
 pub(super) struct KeyFiles {
-    pub(super) path: PathBuf,
-    sign_with: Vec<KeySource>,
+    pub(super) primary_key_path: PathBuf,
+    extra_key_sources: Vec<KeySource>,
     /// Whether to open every key, instead of only enough keys to sign a transaction.
-    needs_all_keys: bool,
+    should_open_all_keys: bool,
     pub(super) stored_party_file: Option<(PathBuf, PartyFile)>,
     /// The founding key at `path`, or the error from loading it. The key is read only once, because it may come from a
     /// pipe.
@@ -87,15 +87,15 @@ impl KeyFiles {
             false => format_with_causes(&fault),
         });
         Ok(Self {
-            path: path.to_owned(),
-            sign_with: sign_with.to_vec(),
-            needs_all_keys,
+            primary_key_path: path.to_owned(),
+            extra_key_sources: sign_with.to_vec(),
+            should_open_all_keys: needs_all_keys,
             stored_party_file: load_party_file(path)?,
             founding_key,
         })
     }
 
-    pub(super) fn is_founding_key(&self) -> bool {
+    pub(super) fn has_founding_key(&self) -> bool {
         self.founding_key.is_ok()
     }
 
@@ -110,15 +110,16 @@ impl KeyFiles {
     /// example because they are stored offline.
     pub(super) async fn open_keys(&self, policy: &Policy) -> anyhow::Result<(Vec<AvailableKey>, String)> {
         let (mut keys, mut unavailable_reasons) = (Vec::new(), String::new());
-        let primary_source = pkcs11_source(&self.path).unwrap_or_else(|| KeySource::File(self.path.clone()));
+        let primary_source =
+            pkcs11_source(&self.primary_key_path).unwrap_or_else(|| KeySource::File(self.primary_key_path.clone()));
         let mut sources = self.stored_party_file.as_ref().map(|(_, file)| file.keys.clone()).unwrap_or_default();
         match &self.founding_key {
             Ok(key) => keys.push(AvailableKey { source: primary_source, signer: Arc::new(key.clone()) }),
-            Err(_) if is_policy_key(&self.path) || matches!(primary_source, KeySource::Pkcs11(_)) => {
+            Err(_) if is_policy_key(&self.primary_key_path) || matches!(primary_source, KeySource::Pkcs11(_)) => {
                 sources.push(primary_source)
             }
-            Err(_) if PartyFile::beside(&self.path) == self.path => {}
-            Err(reason) if self.stored_party_file.is_none() && self.sign_with.is_empty() => {
+            Err(_) if PartyFile::beside(&self.primary_key_path) == self.primary_key_path => {}
+            Err(reason) if self.stored_party_file.is_none() && self.extra_key_sources.is_empty() => {
                 unavailable_reasons = format!(" ({reason})")
             }
             Err(_) => {}
@@ -135,7 +136,7 @@ impl KeyFiles {
                 .filter(|key| keys.iter().any(|it| it.public_key() == **key && !it.source.is_in_hsm()));
             if source.is_in_hsm()
                 && public.is_none()
-                && !self.needs_all_keys
+                && !self.should_open_all_keys
                 && spend_key_files.count() >= policy.spend.threshold.into()
             {
                 continue;
@@ -145,7 +146,7 @@ impl KeyFiles {
                 Err(fault) => unavailable_reasons += &format!(" ({})", format_with_causes(&fault)),
             }
         }
-        for source in &self.sign_with {
+        for source in &self.extra_key_sources {
             match AvailableKey::open(source.clone()).await {
                 Err(fault) if matches!(fault.downcast_ref(), Some(PartyFileFault::Hsm(_))) => {
                     eprintln!("warning: a key is unavailable: {}", format_with_causes(&fault));
@@ -162,7 +163,7 @@ impl KeyFiles {
 pub(super) struct Keyring {
     client: Client,
     files: KeyFiles,
-    pub(super) status: PolicyStatus,
+    pub(super) policy_status: PolicyStatus,
     /// The keys that could be opened. A key may appear more than once.
     pub(super) available_keys: Vec<AvailableKey>,
     /// The reasons why other keys could not be opened, formatted to be appended to an error message.
@@ -192,7 +193,7 @@ impl Keyring {
             let status = client.policy(&party.map_or_else(|| files.party(), Ok)?, consistency).await?;
             // Reload the party file and retry if it has changed, because a concurrent key rotation modifies both the
             // file and the policy.
-            match load_party_file(&files.path)? {
+            match load_party_file(&files.primary_key_path)? {
                 newest if newest == found => break status,
                 newest => files.stored_party_file = newest,
             }
@@ -207,26 +208,32 @@ impl Keyring {
             unfinished_change = file
                 .unfinished_change
                 .clone()
-                .filter(|recorded| recorded.incarnation == incarnation(client))
+                .filter(|recorded| recorded.incarnation == ledger_incarnation_id(client))
                 .map(|recorded| recorded.change);
         }
-        let mut keyring =
-            Self { client: client.clone(), files, status, available_keys, unavailable_reasons, unfinished_change };
+        let mut keyring = Self {
+            client: client.clone(),
+            files,
+            policy_status: status,
+            available_keys,
+            unavailable_reasons,
+            unfinished_change,
+        };
         if is_behind {
             // Ignore a failure to update the party file, which may be read-only (a mounted secret, for example).
-            drop(keyring.record_changes().await);
+            drop(keyring.fetch_and_save_policy_changes().await);
         }
         keyring.enable_read_credentials();
         Ok(keyring)
     }
 
     pub(super) const fn party(&self) -> Party {
-        self.status.party
+        self.policy_status.party
     }
 
     /// Returns the party's current policy, or a single-key policy with the founding key if the party has none.
     pub(super) fn policy(&self) -> Policy {
-        effective_policy(&self.status)
+        effective_policy(&self.policy_status)
     }
 
     pub(super) fn stored_party_file_path(&self) -> Option<&Path> {
@@ -235,7 +242,7 @@ impl Keyring {
 
     pub(super) fn signer(&self) -> Arc<dyn Signer> {
         match &self.files.founding_key {
-            Ok(key) if key.party() == self.party() && self.status.policy().is_none() => Arc::new(key.clone()),
+            Ok(key) if key.party() == self.party() && self.policy_status.policy().is_none() => Arc::new(key.clone()),
             Ok(_) | Err(_) => {
                 let keys = self.keys_matching(|_| true).into_iter().map(|key| key.signer).collect();
                 Arc::new(PolicySigner::new(&self.client, self.party(), keys))
@@ -270,7 +277,7 @@ impl Keyring {
         if self.available_keys.iter().any(|key| policy.may_read(&key.public_key())) {
             return Ok(());
         }
-        match (self.available_keys.last(), self.status.id()) {
+        match (self.available_keys.last(), self.policy_status.id()) {
             (Some(key), Some(id)) if unavailable_reasons.is_empty() && !policy.keys().contains(&key.public_key()) => {
                 bail!(
                     "the key {} is retired, or not active yet: version {} of the party's signing policy does not include \
@@ -319,7 +326,7 @@ impl Keyring {
         }
         let mut file = PartyFile::new(self.party());
         if self.files.founding_key.as_ref().is_ok_and(|key| key.party() == self.party()) {
-            file.keys.push(KeySource::File(self.files.path.clone()));
+            file.keys.push(KeySource::File(self.files.primary_key_path.clone()));
         }
         file
     }
@@ -327,15 +334,18 @@ impl Keyring {
     /// Returns the path of the existing party file, or a path at which one can be created without shadowing the key of
     /// another party or ledger.
     pub(super) async fn party_file_path(&self) -> anyhow::Result<PathBuf> {
-        const ADVICE: &str = "pass a new name with `--key NAME.party`, and the key with --sign-with";
+        const NEW_PARTY_FILE_HINT: &str = "pass a new name with `--key NAME.party`, and the key with --sign-with";
         if let Some(path) = self.stored_party_file_path() {
             return Ok(path.to_owned());
         }
-        ensure!(pkcs11_source(&self.files.path).is_none(), "this command writes a party file: {ADVICE}");
-        let path = PartyFile::beside(&self.files.path);
+        ensure!(
+            pkcs11_source(&self.files.primary_key_path).is_none(),
+            "this command writes a party file: {NEW_PARTY_FILE_HINT}"
+        );
+        let path = PartyFile::beside(&self.files.primary_key_path);
         for neighbour in [path.with_extension("key"), path.with_extension("")] {
             let is_foreign = neighbour.is_file() && Key::load(&neighbour).is_ok_and(|key| key.party() != self.party());
-            ensure!(!is_foreign, "{} is the founding key of another party: {ADVICE}", neighbour.display());
+            ensure!(!is_foreign, "{} is the founding key of another party: {NEW_PARTY_FILE_HINT}", neighbour.display());
         }
         let identity = (self.party(), Some(self.client.cluster().await?.identity.cluster));
         ensure!(
@@ -358,16 +368,18 @@ impl Keyring {
     ) -> anyhow::Result<()> {
         let (party, mut secret) = (self.party(), self.party_file().marker_secret);
         if secret.is_none() && self.available_keys.iter().any(|key| key.public_key() == PublicKey::from(party)) {
-            secret = match self.client.marker_secret(&*self.signer()).await {
+            secret = match self.client.derive_stop_marker_secret(&*self.signer()).await {
                 // Fail only if the party has no signing policy yet. Otherwise, ignore the error, because the user may
                 // be replacing a broken founding key.
-                Err(problem) if self.status.id().is_none() => return Err(problem.into()),
+                Err(problem) if self.policy_status.id().is_none() => return Err(problem.into()),
                 derived => derived.ok(),
             };
         }
         let policy = pending_change.and_then(|change| change.action.policy()).cloned().unwrap_or_else(|| self.policy());
-        let unfinished_change = pending_change
-            .map(|change| UnfinishedChange { incarnation: incarnation(&self.client), change: change.clone() });
+        let unfinished_change = pending_change.map(|change| UnfinishedChange {
+            incarnation: ledger_incarnation_id(&self.client),
+            change: change.clone(),
+        });
         let (path, available_keys) = (self.party_file_path().await?, self.available_keys.clone());
         self.update_party_file(|file| {
             file.marker_secret = file.marker_secret.or(secret);
@@ -386,7 +398,7 @@ impl Keyring {
     }
 
     /// Fetches the party's committed policy changes from the ledger, saves them in the party file, and returns them.
-    pub(super) async fn record_changes(&mut self) -> anyhow::Result<Vec<SignedPolicyChange>> {
+    pub(super) async fn fetch_and_save_policy_changes(&mut self) -> anyhow::Result<Vec<SignedPolicyChange>> {
         let changes: Vec<_> = self.policy_records().await?.into_iter().map(|record| record.signed_change).collect();
         self.update_party_file(|file| file.record_committed_changes(&changes)).await?;
         Ok(changes)
@@ -395,26 +407,30 @@ impl Keyring {
     /// Returns the party's retired keys: keys that appear only in earlier policies, and keys from policy changes that
     /// the user discarded after a ledger restore.
     pub(super) async fn fetch_retired_keys(&self) -> anyhow::Result<BTreeSet<PublicKey>> {
-        let records =
-            self.policy_records().await?.into_iter().filter(|record| record.state.revision <= self.status.revision());
+        let records = self
+            .policy_records()
+            .await?
+            .into_iter()
+            .filter(|record| record.state.revision <= self.policy_status.revision());
         let changes: Vec<_> = records.map(|record| record.signed_change).collect();
         Ok(&retired_keys(self.party(), &changes) | &self.party_file().discarded_keys)
     }
 
     /// Records a committed policy change in the party file, and removes retired keys from the file.
-    pub(super) async fn record_change_and_prune_keys(&mut self, approved: Option<u64>) -> anyhow::Result<()> {
-        let (retired, policy) = (retired_keys(self.party(), &self.record_changes().await?), self.policy());
+    pub(super) async fn save_policy_change_and_prune_keys(&mut self, approved: Option<u64>) -> anyhow::Result<()> {
+        let (retired, policy) =
+            (retired_keys(self.party(), &self.fetch_and_save_policy_changes().await?), self.policy());
         let obsolete: Vec<_> =
             self.available_keys.iter().filter(|key| retired.contains(&key.public_key())).cloned().collect();
         // Remove missing key files from the party file only if all of the policy's non-recovery keys were found.
         // Otherwise, a missing file may be a current key on a detached drive.
-        let has_all_keys = self.status.pending_recovery().is_none()
+        let has_all_keys = self.policy_status.pending_recovery().is_none()
             && policy
                 .keys()
                 .iter()
                 .all(|key| !policy.may_read(key) || self.available_keys.iter().any(|it| it.public_key() == *key));
         self.update_party_file(|file| {
-            file.approve(file.approved_version().max(approved.unwrap_or_default()));
+            file.approve_policy_version(file.approved_policy_version().max(approved.unwrap_or_default()));
             file.keys.retain(|listed| {
                 let is_lost = has_all_keys && matches!(listed, KeySource::File(path) if !path.exists());
                 !is_lost && !obsolete.iter().any(|key| key.source.is_same(listed))
@@ -424,7 +440,11 @@ impl Keyring {
     }
 
     pub(super) async fn policy_records(&self) -> anyhow::Result<Vec<PolicyRecord>> {
-        Ok(if self.status.revision() == 0 { Vec::new() } else { self.client.policy_records(&self.party()).await? })
+        Ok(if self.policy_status.revision() == 0 {
+            Vec::new()
+        } else {
+            self.client.policy_records(&self.party()).await?
+        })
     }
 
     /// Reloads and modifies the party file under a lock, so that concurrent commands do not overwrite each other's
@@ -453,7 +473,7 @@ pub(super) fn effective_policy(status: &PolicyStatus) -> Policy {
 }
 
 /// Returns the ledger's incarnation, a random id that changes whenever the ledger is restored from a backup.
-pub(super) fn incarnation(client: &Client) -> Option<[u8; 16]> {
+pub(super) fn ledger_incarnation_id(client: &Client) -> Option<[u8; 16]> {
     client.ledger_in_use()?.incarnation()
 }
 

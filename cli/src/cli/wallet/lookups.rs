@@ -102,7 +102,7 @@ pub(super) async fn write_receipt(
         let transaction = transaction.unwrap_or_default().into();
         let proof = client::TransactionProof { transaction, receipt: receipt.clone(), attestations: Vec::new() };
         let view = view.with_policies(&client.policy_statements(&[proof]).await?);
-        format!("{:#}\n", json::to_value(view.with_descriptions(&client.signed_descriptions(assets).await?)))
+        format!("{:#}\n", json::to_value(view.with_asset_descriptions(&client.signed_descriptions(assets).await?)))
             .into_bytes()
     } else {
         canonical_bytes(&receipt)

@@ -61,7 +61,7 @@ pub(super) struct ChangeSummary {
     /// Whether the policy change had already committed before this command ran.
     was_already_committed: bool,
     /// The policy version that this command installed, which the party file records as approved by the party's owner.
-    approved_version: Option<u64>,
+    approved_policy_version: Option<u64>,
     new_key: Option<AvailableKey>,
     should_withdraw_proposals: bool,
     warnings: Vec<String>,
@@ -75,36 +75,39 @@ impl WalletSession {
                 let (policy, added_keys) = roles.apply(self.keys.policy()).await?;
                 // Skip an unchanged policy, unless this wallet has prepared another change. In that case, set the
                 // policy again to invalidate the prepared change.
-                if self.keys.status.policy() == Some(&policy) && self.keys.party_file().unfinished_change.is_none() {
+                if self.keys.policy_status.policy() == Some(&policy)
+                    && self.keys.party_file().unfinished_change.is_none()
+                {
                     eprintln!(
                         "the policy is unchanged, so signed requests stay valid: `seriatim wallet request cancel` cancels them"
                     );
-                    return self.finish_already_committed().await;
+                    return self.finish_already_committed_change().await;
                 }
-                self.sign_and_submit_change(self.keys.status.set(policy)?, added_keys, ChangeSummary::default()).await
+                self.sign_and_submit_change(self.keys.policy_status.set(policy)?, added_keys, ChangeSummary::default())
+                    .await
             }
             PolicyEdit::Recover { roles, .. } => self.recover(&roles).await,
             PolicyEdit::Veto => {
                 if self.has_recovery_ended(|action| matches!(action, PolicyAction::Veto { .. })).await? {
-                    return self.finish_already_committed().await;
+                    return self.finish_already_committed_change().await;
                 }
-                self.sign_and_submit_change(self.keys.status.veto()?, Vec::new(), ChangeSummary::default()).await
+                self.sign_and_submit_change(self.keys.policy_status.veto()?, Vec::new(), ChangeSummary::default()).await
             }
             PolicyEdit::Complete { wait, .. } => self.complete_recovery(wait).await,
-            PolicyEdit::Attach { .. } => self.attach_keys().await,
+            PolicyEdit::Attach { .. } => self.attach_keys_to_party_file().await,
         }
     }
 
     async fn recover(&mut self, roles: &RoleOptions) -> anyhow::Result<ExitCode> {
         let (current, mut summary) = (self.keys.policy(), ChangeSummary::default());
-        self.keys.status.start_recovery(current.clone())?;
+        self.keys.policy_status.start_recovery(current.clone())?;
         let (mut policy, mut added_keys) = roles.apply(current.clone()).await?;
         if (&policy.spend, &policy.admin) == (&current.spend, &current.admin) {
             let signers = Vec::from_iter(&current.spend.keys | &current.admin.keys);
             let ([lost], true) = (signers.as_slice(), roles.spend.is_empty() && roles.admin.is_empty()) else {
                 bail!("it is unclear which keys are lost: name the new keys with --spend and --admin");
             };
-            let (status, retired) = (self.keys.status.clone(), self.keys.fetch_retired_keys().await?);
+            let (status, retired) = (self.keys.policy_status.clone(), self.keys.fetch_retired_keys().await?);
             let policy_with = |key| policy.clone().replacing(lost, key);
             let is_pending = |key| {
                 !retired.contains(&key) && status.pending_recovery().is_some_and(|it| it.policy == policy_with(key))
@@ -112,24 +115,27 @@ impl WalletSession {
             let pending = generated_keys(&self.keys.party_file_path().await?).find(|key| is_pending(key.public_key()));
             let key = match pending {
                 Some(key) => key,
-                None => self.next_key("-recovered", true, |key| status.start_recovery(policy_with(key))).await?,
+                None => {
+                    self.generate_or_reuse_key("-recovered", true, |key| status.start_recovery(policy_with(key)))
+                        .await?
+                }
             };
             policy = policy_with(key.public_key());
             added_keys.push(summary.new_key.insert(key).clone());
         }
         // Do not resubmit a recovery that is already pending, because that would restart its delay.
-        if self.keys.status.pending_recovery().is_some_and(|pending| pending.policy == policy) {
+        if self.keys.policy_status.pending_recovery().is_some_and(|pending| pending.policy == policy) {
             return self.finish_change(ChangeSummary { was_already_committed: true, ..summary }).await;
         }
-        self.sign_and_submit_change(self.keys.status.start_recovery(policy)?, added_keys, summary).await
+        self.sign_and_submit_change(self.keys.policy_status.start_recovery(policy)?, added_keys, summary).await
     }
 
     async fn complete_recovery(&mut self, should_wait: bool) -> anyhow::Result<ExitCode> {
-        self.refuse_discarded_keys(self.keys.status.pending_recovery().map(|pending| pending.policy).as_ref())?;
+        self.refuse_discarded_keys(self.keys.policy_status.pending_recovery().map(|pending| pending.policy).as_ref())?;
         let attempt_of = |status: &PolicyStatus| (status.id(), status.pending_recovery().map(|it| it.attempt));
-        let (attempt, mut bar, mut is_current) = (attempt_of(&self.keys.status), None, false);
-        while let Some(remaining) = self.keys.status.pending_recovery().map(|pending| pending.remaining) {
-            let is_same = attempt_of(&self.keys.status) == attempt;
+        let (attempt, mut bar, mut is_current) = (attempt_of(&self.keys.policy_status), None, false);
+        while let Some(remaining) = self.keys.policy_status.pending_recovery().map(|pending| pending.remaining) {
+            let is_same = attempt_of(&self.keys.policy_status) == attempt;
             ensure!(is_same, "another recovery has replaced this one: review it with `seriatim wallet policy show`");
             if remaining.is_zero() {
                 break;
@@ -152,7 +158,7 @@ impl WalletSession {
                 self.client.policy(&self.keys.party(), Consistency::Linearizable).await
             };
             match poll_status.await {
-                Ok(status) => self.keys.status = status,
+                Ok(status) => self.keys.policy_status = status,
                 Err(problem) if should_wait && problem.retry() != Retry::Never => {
                     eprintln!("warning: retrying after {problem}")
                 }
@@ -162,15 +168,15 @@ impl WalletSession {
         }
         drop(bar);
         if self.has_recovery_ended(|action| matches!(action, PolicyAction::CompleteRecovery { .. })).await? {
-            return self.finish_already_committed().await;
+            return self.finish_already_committed_change().await;
         }
-        self.submit_change(&self.keys.status.complete_recovery()?, ChangeSummary::default()).await
+        self.submit_change(&self.keys.policy_status.complete_recovery()?, ChangeSummary::default()).await
     }
 
     /// Returns true if the key recovery has ended with the expected action, such as a veto, and false if it is still
     /// pending. Fails if no recovery is pending and the last policy change does not satisfy `is_expected`.
     async fn has_recovery_ended(&self, is_expected: fn(&PolicyAction) -> bool) -> anyhow::Result<bool> {
-        if self.keys.status.pending_recovery().is_some() {
+        if self.keys.policy_status.pending_recovery().is_some() {
             return Ok(false);
         }
         ensure!(
@@ -180,9 +186,9 @@ impl WalletSession {
         Ok(true)
     }
 
-    async fn attach_keys(&mut self) -> anyhow::Result<ExitCode> {
+    async fn attach_keys_to_party_file(&mut self) -> anyhow::Result<ExitCode> {
         let mut active = self.keys.policy().keys();
-        active.extend(self.keys.status.pending_recovery().iter().flat_map(|pending| pending.policy.keys()));
+        active.extend(self.keys.policy_status.pending_recovery().iter().flat_map(|pending| pending.policy.keys()));
         let (path, policy) = (self.keys.party_file_path().await?, self.keys.policy());
         self.keys.available_keys.extend(generated_keys(&path).filter(|key| policy.may_read(&key.public_key())));
         // Find the keys that are not in the policy. Allow a retired founding key, because desks need a secret that is
@@ -201,11 +207,11 @@ impl WalletSession {
             self.keys.require_read_key()?;
         }
         self.keys.save(&self.keys.keys_matching(|key| active.contains(key)), None).await?;
-        self.keys.record_changes().await?;
+        self.keys.fetch_and_save_policy_changes().await?;
         let (version, reinstates) = (self.policy_version(), self.skips_prompts);
         self.keys
             .update_party_file(|file| {
-                file.approve(version);
+                file.approve_policy_version(version);
                 file.discarded_keys.retain(|key| !(reinstates && policy.keys().contains(key)));
             })
             .await?;
@@ -216,14 +222,14 @@ impl WalletSession {
         );
         warning.iter().for_each(|warning| eprintln!("warning: {warning}"));
         report["warnings"] = json!(warning.as_slice());
-        if self.json {
+        if self.is_json_output {
             println!("{report}");
         }
         Ok(ExitCode::SUCCESS)
     }
 
     fn policy_version(&self) -> u64 {
-        self.keys.status.id().map_or(0, |id| id.version)
+        self.keys.policy_status.id().map_or(0, |id| id.version)
     }
 
     /// Signs a policy change with the available keys and saves the party file. Then submits the change, or writes a
@@ -237,8 +243,8 @@ impl WalletSession {
         let is_recovery = matches!(change.action, PolicyAction::StartRecovery { .. });
         let retired_key_error = self.keys.require_read_key().err().filter(|_| !is_recovery);
         self.keys.available_keys.extend(added_keys.clone());
-        let operation = RequestedOperation::Policy(change.clone().into());
-        let mut request = SigningRequest::new(&self.client, &self.keys.status, operation).await?;
+        let operation = RequestedOperation::ChangePolicy(change.clone().into());
+        let mut request = SigningRequest::new(&self.client, &self.keys.policy_status, operation).await?;
         for fault in request.sign_with(self.keys.keys_matching(|_| true)).await {
             eprintln!("warning: a key did not sign: {}", format_with_causes(&fault));
         }
@@ -259,7 +265,7 @@ impl WalletSession {
                 // Ignore a failure to update the party file, which may be read-only (a mounted secret, for example).
                 drop(self.keys.save(&[], Some(&change)).await);
             }
-            summary.warnings = self.wallet_specific_warnings(policy, &added_keys).await?;
+            summary.warnings = self.new_policy_warnings(policy, &added_keys).await?;
         }
         if self.request_file.is_none() {
             summary.warnings.extend(policy_change_warnings(&self.keys.policy(), &change));
@@ -273,13 +279,9 @@ impl WalletSession {
 
     /// Returns the warnings about a new policy that offline signers cannot produce, because the checks need this
     /// wallet's files or the ledger's state.
-    async fn wallet_specific_warnings(
-        &self,
-        policy: &Policy,
-        added_keys: &[AvailableKey],
-    ) -> anyhow::Result<Vec<String>> {
+    async fn new_policy_warnings(&self, policy: &Policy, added_keys: &[AvailableKey]) -> anyhow::Result<Vec<String>> {
         let mut risks = Vec::new();
-        if self.keys.status.pending_recovery().is_some() {
+        if self.keys.policy_status.pending_recovery().is_some() {
             risks.push("this change cancels the pending recovery".to_owned());
         }
         if self.policy_version() == 0 && self.keys.party_file().marker_secret.is_none() {
@@ -288,7 +290,7 @@ impl WalletSession {
             risks.push(risk.to_owned());
         }
         let file = self.keys.party_file();
-        if !file.changes.is_empty() && file.approved_version() < self.policy_version() {
+        if !file.changes.is_empty() && file.approved_policy_version() < self.policy_version() {
             risks.push(
                 "the current policy was set elsewhere: check that you recognise every key that remains".to_owned(),
             );
@@ -324,10 +326,10 @@ impl WalletSession {
         let sets_policy = matches!(signed.change.action, PolicyAction::Set(_) | PolicyAction::CompleteRecovery { .. });
         let approved_version = (is_last && sets_policy).then(|| signed.change.previous.map_or(1, |id| id.version + 1));
         self.progress.mark_changing_policy();
-        self.keys.status = submit(&self.client, signed).await?;
+        self.keys.policy_status = submit(&self.client, signed).await?;
         self.finish_change(ChangeSummary {
             was_already_committed: earlier_record.is_some(),
-            approved_version,
+            approved_policy_version: approved_version,
             ..summary
         })
         .await
@@ -351,23 +353,23 @@ impl WalletSession {
         if let Some(request) = request {
             let signed = request.signed_change().context("this is a transaction request, which expires by itself: to cancel all of the party's requests now, omit the file")?;
             ensure!(
-                signed.change.cluster == self.keys.status.head.cluster,
+                signed.change.cluster == self.keys.policy_status.head.cluster,
                 "the request is for another ledger: check --endpoint"
             );
             ensure!(
                 self.keys.policy_records().await?.iter().all(|record| record.signed_change.change != signed.change),
                 "the request has already committed: undo it with `seriatim wallet policy set`, or with `policy veto` for a recovery"
             );
-            if signed.change.previous != self.keys.status.id() {
+            if signed.change.previous != self.keys.policy_status.id() {
                 eprintln!("the policy has changed since the request was prepared, so the request can no longer commit");
-                return self.finish_already_committed().await;
+                return self.finish_already_committed_change().await;
             }
         }
-        let renewal = self.keys.status.set(self.keys.policy())?;
+        let renewal = self.keys.policy_status.set(self.keys.policy())?;
         self.sign_and_submit_change(renewal, Vec::new(), ChangeSummary::default()).await
     }
 
-    async fn finish_already_committed(&mut self) -> anyhow::Result<ExitCode> {
+    async fn finish_already_committed_change(&mut self) -> anyhow::Result<ExitCode> {
         self.finish_change(ChangeSummary { was_already_committed: true, ..ChangeSummary::default() }).await
     }
 
@@ -376,30 +378,33 @@ impl WalletSession {
     async fn finish_change(&mut self, summary: ChangeSummary) -> anyhow::Result<ExitCode> {
         let ChangeSummary {
             was_already_committed,
-            approved_version,
+            approved_policy_version: approved_version,
             new_key,
             should_withdraw_proposals: withdraws_proposals,
             mut warnings,
         } = summary;
         let record_result = if self.keys.stored_party_file_path().is_some() {
-            self.keys.record_change_and_prune_keys(approved_version).await
+            self.keys.save_policy_change_and_prune_keys(approved_version).await
         } else {
             Ok(())
         };
         self.progress.finish();
-        let mut report =
-            self.report_policy(if was_already_committed && !self.json { "committed earlier" } else { "committed" });
+        let mut report = self.report_policy(if was_already_committed && !self.is_json_output {
+            "committed earlier"
+        } else {
+            "committed"
+        });
         report["earlier"] = was_already_committed.into();
         if let Some(key) = new_key {
             report["new_key"] = json!({ "public_key": key.public_key().to_string(), "source": key.source.to_string() });
-            if !self.json {
+            if !self.is_json_output {
                 let backup = if key.source.is_in_hsm() { "back up the token and" } else { "back it up with" };
                 println!("new key: {} ({backup} the party file)", key.source);
             }
         }
         check::warn_of_reactivated_keys(&self.keys.party_file(), &self.keys.policy());
         self.keys.enable_read_credentials();
-        let has_new_keys = self.keys.status.state().is_some_and(|state| state.attempts == 0);
+        let has_new_keys = self.keys.policy_status.state().is_some_and(|state| state.attempts == 0);
         let review_result = if has_new_keys || withdraws_proposals {
             self.review_allocations(withdraws_proposals, &mut report).await
         } else {
@@ -413,7 +418,7 @@ impl WalletSession {
             eprintln!("warning: {}", format_with_causes(fault));
             warnings.push(format_with_causes(fault));
         }
-        if self.json {
+        if self.is_json_output {
             report["warnings"] = warnings.into();
             println!("{report}");
         }
@@ -423,9 +428,9 @@ impl WalletSession {
     /// Prints the policy as text unless `--json` was given, and returns the policy as JSON.
     fn report_policy(&self, outcome: &str) -> Value {
         let (mut report, file) =
-            (status_json(&self.keys.status), self.keys.stored_party_file_path().map(Path::to_string_lossy));
-        if !self.json {
-            println!("{outcome}: {}", status_text(&self.keys.status));
+            (status_json(&self.keys.policy_status), self.keys.stored_party_file_path().map(Path::to_string_lossy));
+        if !self.is_json_output {
+            println!("{outcome}: {}", status_text(&self.keys.policy_status));
             file.iter().for_each(|file| println!("party file: {file}"));
         }
         (report["outcome"], report["party_file"]) = (outcome.into(), json!(file));

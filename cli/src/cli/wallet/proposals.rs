@@ -31,7 +31,7 @@ pub(super) async fn list(client: &Client, book: &AddressBook, party: Party, as_j
         |proposal: &Proposal| references.get(&proposal.terms.id()).map(Vec::as_slice).unwrap_or_default();
     if as_json {
         let view = |proposal| {
-            let mut view = json::proposal(proposal, log_time);
+            let mut view = json::proposal_to_json(proposal, log_time);
             view["references"] = history::references_json(references_for(proposal));
             view
         };

@@ -82,7 +82,7 @@ pub(super) async fn sign(
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
     let (mut keys, unavailable) = files.open_keys(&request.policy()).await?;
-    review.name_wallet_keys(&keys);
+    review.add_default_key_names(&keys);
     keys.retain(|key| request.accepts_signer(&key.public_key()));
     ensure!(
         !keys.is_empty(),
@@ -130,7 +130,7 @@ pub(super) fn print(CommandOutput { text, mut json }: CommandOutput, outcome: Op
 impl WalletSession {
     /// Writes an unsigned signing request to the file specified by `--prepare`.
     pub(super) async fn prepare_request(&self, operation: RequestedOperation) -> anyhow::Result<ExitCode> {
-        self.write_request(SigningRequest::new(&self.client, &self.keys.status, operation).await?)
+        self.write_request(SigningRequest::new(&self.client, &self.keys.policy_status, operation).await?)
     }
 
     pub(super) fn write_request(&self, mut request: SigningRequest) -> anyhow::Result<ExitCode> {
@@ -146,8 +146,8 @@ impl WalletSession {
         }
         let mut review = ReviewContext::offline(&self.address_book_file)?;
         (review.has_verified_decimals, review.now) = (true, self.client.now());
-        review.name_wallet_keys(&self.keys.available_keys);
-        Ok(print(request.describe(&review, file), Some("prepared"), self.json))
+        review.add_default_key_names(&self.keys.available_keys);
+        Ok(print(request.describe(&review, file), Some("prepared"), self.is_json_output))
     }
 
     pub(super) async fn submit_request(
@@ -164,7 +164,7 @@ impl WalletSession {
         request
             .require_complete()
             .context("nothing was submitted, and `seriatim wallet request sign` must come first")?;
-        let is_countersigned = matches!(request.operation, RequestedOperation::Countersign(..));
+        let is_countersigned = matches!(request.operation, RequestedOperation::CountersignOffer(..));
         ensure!(
             is_countersigned == output.is_some(),
             "use --output if, and only if, `countersign` prepared the request"
@@ -173,7 +173,7 @@ impl WalletSession {
             self.refuse_discarded_keys(signed.change.action.policy())?;
             return self.submit_change(&signed, ChangeSummary::default()).await;
         }
-        if request.policy_id() != self.keys.status.id() {
+        if request.policy_id() != self.keys.policy_status.id() {
             const OUTDATED_REQUEST_MESSAGE: &str = "the party's policy has changed since the request was prepared";
             ensure!(!is_countersigned, "{OUTDATED_REQUEST_MESSAGE}: prepare it again");
             eprintln!(
@@ -185,10 +185,12 @@ impl WalletSession {
             members.push(request.authorize(index, Prepared::decode(&canonical_bytes(body), &context)?)?);
         }
         match (&request.operation, members.as_slice(), output) {
-            (RequestedOperation::Countersign(_, offer), [signed], Some(output)) => {
+            (RequestedOperation::CountersignOffer(_, offer), [signed], Some(output)) => {
                 self.countersign_from_request(offer, signed, output).await
             }
-            (RequestedOperation::Swap(_, acceptance), ..) => self.submit_from_request(acceptance, request).await,
+            (RequestedOperation::CompleteSwap(_, acceptance), ..) => {
+                self.submit_from_request(acceptance, request).await
+            }
             _ => self.submit_request_transactions(members, request).await,
         }
     }
@@ -209,7 +211,7 @@ impl WalletSession {
         if matches!(outcome.rejection(), Some(Rejection::InputSpent { .. } | Rejection::InputUnknown { .. })) {
             eprintln!("another transaction has used the request's funds since it was prepared: prepare it again");
         }
-        if let Some(terms) = request.terms().filter(|_| !self.json && outcome.is_committed()) {
+        if let Some(terms) = request.terms().filter(|_| !self.is_json_output && outcome.is_committed()) {
             println!("terms {}", terms.id());
         }
         self.print_outcome(&outcome, request.terms())

@@ -39,13 +39,13 @@ pub(super) struct WalletSession {
     pub(super) skips_prompts: bool,
     pub(super) address_book: AddressBook,
     pub(super) address_book_file: PathBuf,
-    pub(super) json: bool,
+    pub(super) is_json_output: bool,
     pub(super) progress: WriteProgress,
     /// A warning that the command's reference may have been used before. It is set if the reference was not found but
     /// the ledger has pruned old references.
-    pub(super) reference_warning: OnceLock<String>,
+    pub(super) reference_reuse_warning: OnceLock<String>,
     /// Whether to warn when an amount without a decimal point is interpreted as minor units (such as cents).
-    pub(super) warns_of_minor_units: bool,
+    pub(super) should_warn_of_minor_unit_amounts: bool,
     /// Whether the command may prompt the user for confirmation in a terminal.
     pub(super) may_prompt: bool,
 }
@@ -132,7 +132,7 @@ impl WalletSession {
                 self.propose(counterparty, paid, received, expires_in, reference_option).await
             }
             WalletCommand::Proposals => {
-                proposals::list(&self.client, &self.address_book, self.keys.party(), self.json).await
+                proposals::list(&self.client, &self.address_book, self.keys.party(), self.is_json_output).await
             }
             WalletCommand::Accept { terms, given: reference_option } => {
                 let (account, proposal) =
@@ -192,7 +192,7 @@ impl WalletSession {
         }
         let new = reference.for_new().map_err(|fault| anyhow::anyhow!("the reference {fault}"))?;
         if let Some(warning) = lookups::pruned_references_warning(status.forgotten) {
-            eprintln!("warning: {}", self.reference_warning.get_or_init(|| warning));
+            eprintln!("warning: {}", self.reference_reuse_warning.get_or_init(|| warning));
         }
         Ok(Some(new.clone()))
     }
@@ -213,7 +213,8 @@ impl WalletSession {
         let quantity = amount
             .quantity(decimals.filter(|_| amount.has_point()))
             .with_context(|| format!("the amount of {}", asset.symbol))?;
-        if let Some(decimals @ 1..) = decimals.filter(|_| self.warns_of_minor_units && !amount.has_point()) {
+        if let Some(decimals @ 1..) = decimals.filter(|_| self.should_warn_of_minor_unit_amounts && !amount.has_point())
+        {
             let (exact, symbol) = (with_decimals(&quantity, decimals), asset.symbol);
             let in_major_units = format!("{quantity}.{}", "0".repeat(usize::from(decimals)));
             eprintln!(
@@ -266,7 +267,7 @@ impl WalletSession {
             NameFormatter::for_assets(&self.client, &self.address_book, balances.keys().copied()).await?;
         let mut rows = Vec::new();
         for (&asset, &(free, allocated, positions)) in &balances {
-            if self.json {
+            if self.is_json_output {
                 rows.push(json!({
                     "asset": asset.to_string(),
                     "free": free.to_string(),
@@ -281,7 +282,7 @@ impl WalletSession {
                 println!("{free:>24}  {}   ({allocated} locked to proposals)", name_formatter.format_asset(&asset));
             }
         }
-        if self.json {
+        if self.is_json_output {
             println!("{}", Value::from(rows));
         } else if balances.is_empty() {
             eprintln!("this party holds nothing");
@@ -330,7 +331,7 @@ impl WalletSession {
         if received.0.issuer == account.party() {
             eprintln!("{} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER", received.0);
         }
-        self.confirm_issued(&received.0).await?;
+        self.prompt_if_asset_never_issued(&received.0).await?;
         let leg = |payer, receiver, (asset, quantity)| Leg { payer, receiver, asset, quantity };
         let legs = vec![leg(account.party(), counterparty, paid), leg(counterparty, account.party(), received)];
         let terms = match &reference_option.reference {
@@ -346,7 +347,7 @@ impl WalletSession {
         };
         let propose_result = account.propose(&terms, expires_at).await;
         let (outcome, _) = propose_result.map_err(|fault| explain_shortage(&account, &[paid.0], fault))?;
-        if !self.json && outcome.is_committed() {
+        if !self.is_json_output && outcome.is_committed() {
             println!("terms {}", terms.id());
         }
         let code = self.print_outcome(&outcome, Some(&terms))?;
@@ -356,7 +357,7 @@ impl WalletSession {
 
     /// Lists the legs of a committed transaction on standard error, because scripts parse the standard output.
     async fn print_legs(&self, verb: &str, outcome: &Outcome, terms: &Terms) {
-        if let (Outcome::Committed { record, .. }, false) = (outcome, self.json)
+        if let (Outcome::Committed { record, .. }, false) = (outcome, self.is_json_output)
             && let Ok(naming) =
                 NameFormatter::for_assets(&self.client, &self.address_book, terms.legs.iter().map(|leg| leg.asset))
                     .await
@@ -368,7 +369,7 @@ impl WalletSession {
 
     /// Warns if the asset has never been issued, and asks for confirmation in a terminal. This is not an error, because
     /// a script may propose a trade before the asset is issued.
-    pub(super) async fn confirm_issued(&self, asset: &AssetType) -> anyhow::Result<()> {
+    pub(super) async fn prompt_if_asset_never_issued(&self, asset: &AssetType) -> anyhow::Result<()> {
         let status = match self.client.asset_status(asset, Consistency::Linearizable).await {
             Err(problem) if problem.kind == proto::ProblemKind::Unsupported => return Ok(()),
             status => status?,
@@ -389,7 +390,7 @@ impl WalletSession {
         if first > 1 {
             eprintln!("history before batch {first} was pruned, so earlier transactions are not listed");
         }
-        if self.json {
+        if self.is_json_output {
             println!("{}", changes.iter().map(history::HistoryEntry::to_json).collect::<Value>());
         } else {
             let name_formatter = NameFormatter::for_assets(
@@ -413,7 +414,7 @@ impl WalletSession {
             Outcome::Refused { problem } => ("refused", json::problem(problem)),
             Outcome::Unknown { token, problem } => ("unknown", unknown_outcome_detail(token, problem)),
         };
-        if self.json {
+        if self.is_json_output {
             let mut report = json!({ "outcome": status_name, "detail": detail });
             match outcome {
                 Outcome::Committed { record, batch } => {
@@ -429,19 +430,19 @@ impl WalletSession {
             if let Some(terms) = terms {
                 report["terms"] = json::terms(terms);
             }
-            if let Some(warning) = self.reference_warning.get() {
+            if let Some(warning) = self.reference_reuse_warning.get() {
                 report["warnings"] = json!([warning]);
             }
             println!("{report}");
         }
         match outcome {
             Outcome::Committed { record, batch } => {
-                if !self.json {
+                if !self.is_json_output {
                     println!("committed {} at {} in batch {batch}", record.transaction, record.sequence);
                 }
                 Ok(ExitCode::SUCCESS)
             }
-            _ if self.json => Ok(ExitCode::FAILURE),
+            _ if self.is_json_output => Ok(ExitCode::FAILURE),
             Outcome::Rejected { rejection, .. } => {
                 bail!("rejected: {rejection}. Run `seriatim explain {}` for advice", rejection.code())
             }

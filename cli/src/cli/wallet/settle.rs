@@ -16,9 +16,9 @@ use clap::Args;
 use client::party_file::PartyFile;
 use client::{AddressBook, Client, Consistency, Signer};
 use desk_engine::{
-    DateOrder, DecimalMark, DeskDisk, DeskFault, Engine, EngineOptions, FileFault, FileOptions, FileRun, KeyDirectory,
-    KeyService, LineReport, LineStatus, LocalDisk, MappingStore, SavedMapping, SpooledFile, StrategyChoice,
-    UnrestrictedCaller,
+    ContentionStrategySettings, DateOrder, DecimalMark, DeskDisk, DeskFault, Engine, EngineOptions, FileFault,
+    FileOptions, KeyDirectory, KeyService, LineReport, LineStatus, LocalDisk, MappingStore, SavedMapping, SpooledFile,
+    TradeFileExecution, UnrestrictedCaller,
 };
 use futures::{StreamExt, stream};
 use tokio::io::AsyncReadExt;
@@ -28,10 +28,10 @@ use super::file_questions::{prompt_for_choice, question_text, sanitise_for_termi
 use super::keyring::Keyring;
 use crate::cli::output::ensure_not_key_file;
 use crate::cli::progress;
-use crate::cli::signals::{EXIT_INTERRUPTED, stop_requested};
+use crate::cli::signals::{EXIT_INTERRUPTED, wait_for_stop_request};
 
 /// The settlement strategy, which is the same as a desk's default.
-const STRATEGY: &str = "shards:4:200";
+const DEFAULT_FUNDING_STRATEGY: &str = "shards:4:200";
 /// The size of each read from the trade file, in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// The maximum number of trade file lines whose results are printed in one write.
@@ -106,12 +106,12 @@ pub(super) struct SettleContext {
     pub(super) client: Client,
     pub(super) keys: Keyring,
     pub(super) key_file: PathBuf,
-    pub(super) address_book: PathBuf,
-    pub(super) json: bool,
+    pub(super) address_book_file: PathBuf,
+    pub(super) is_json_output: bool,
 }
 
 pub(super) async fn run(wallet: SettleContext, arguments: SettleArguments) -> anyhow::Result<ExitCode> {
-    if wallet.json && arguments.output.as_deref().is_some_and(is_standard_stream) {
+    if wallet.is_json_output && arguments.output.as_deref().is_some_and(is_standard_stream) {
         bail!("--json and `--output -` both write to standard output: pass a file name to --output");
     }
     wallet.keys.require_spend_quorum().context("`settle` needs a quorum on this machine, and cannot be prepared")?;
@@ -121,7 +121,7 @@ pub(super) async fn run(wallet: SettleContext, arguments: SettleArguments) -> an
     }
     // Check that the ledger is reachable first, because the desk engine would otherwise wait for it indefinitely.
     wallet.client.position(Consistency::Linearizable).await?;
-    let engine = match Engine::open(wallet.client.clone(), engine_options(&wallet, arguments.new_journal)?) {
+    let engine = match Engine::open(wallet.client.clone(), desk_engine_options(&wallet, arguments.new_journal)?) {
         Err(DeskFault::InUse(_)) => {
             bail!("another file is being settled with this key: wait for that command to finish")
         }
@@ -140,8 +140,8 @@ pub(super) async fn run(wallet: SettleContext, arguments: SettleArguments) -> an
         engine.wait_until_started().await;
         let run = start_file_run(&engine, &file, &arguments, &wallet).await?;
         tokio::select! {
-            () = stop_requested(false) => exit_interrupted(arguments.dry_run),
-            result = report_results(run, &arguments, wallet.json) => result,
+            () = wait_for_stop_request(false) => exit_interrupted(arguments.dry_run),
+            result = report_results(run, &arguments, wallet.is_json_output) => result,
         }
     };
     let mut engine_task = tokio::spawn(Arc::clone(&engine).run());
@@ -193,7 +193,8 @@ fn check_output(output: &Path, input: &File, wallet: &SettleContext) -> anyhow::
         return File::create_new(output).and_then(|_| fs::remove_file(output)).with_context(unwritable_message);
     };
     ensure_not_key_file(output)?;
-    let read = [(input.metadata(), "the file to settle"), (fs::metadata(&wallet.address_book), "the address book")];
+    let read =
+        [(input.metadata(), "the file to settle"), (fs::metadata(&wallet.address_book_file), "the address book")];
     for (other, description) in read {
         if existing.is_file() && other.is_ok_and(|other| (other.dev(), other.ino()) == (existing.dev(), existing.ino()))
         {
@@ -214,7 +215,7 @@ fn read_chunks(input: File) -> impl futures::Stream<Item = io::Result<Bytes>> {
     })
 }
 
-fn engine_options(wallet: &SettleContext, new_journal: bool) -> anyhow::Result<EngineOptions> {
+fn desk_engine_options(wallet: &SettleContext, new_journal: bool) -> anyhow::Result<EngineOptions> {
     // Map `NAME.party` to `NAME.key`, so that both files use the same journal directory.
     let key_file = &wallet.key_file;
     let key_file =
@@ -223,16 +224,19 @@ fn engine_options(wallet: &SettleContext, new_journal: bool) -> anyhow::Result<E
     data_dir.push(".desk");
     let data_dir = PathBuf::from(data_dir);
     // Use the party's name from the address book. Otherwise, use the key file's name if no other party has it.
-    let (book, party) = (AddressBook::load(&wallet.address_book)?, wallet.keys.party());
+    let (book, party) = (AddressBook::load(&wallet.address_book_file)?, wallet.keys.party());
     let stem =
         wallet.key_file.file_stem().and_then(|stem| KeyDirectory::party_name_from_stem(&stem.to_string_lossy()).ok());
     let name = book.name_of(&party).map(str::to_owned).or(stem.filter(|stem| book.party(stem).is_err()));
     let name = name.unwrap_or_else(|| format!("key-{party}").chars().take("key-".len() + 16).collect());
     Ok(EngineOptions {
         disk: Arc::new(LocalDisk),
-        keys: Arc::new(SinglePartyKeys::new(name, &wallet.keys)),
-        address_book: wallet.address_book.clone(),
-        strategies: StrategyChoice { default_strategy: STRATEGY.parse()?, by_asset: Vec::new() },
+        key_service: Arc::new(SinglePartyKeys::new(name, &wallet.keys)),
+        address_book_path: wallet.address_book_file.clone(),
+        contention_strategies: ContentionStrategySettings {
+            default_strategy: DEFAULT_FUNDING_STRATEGY.parse()?,
+            asset_overrides: Vec::new(),
+        },
         data_dir,
         rebuild_journal: new_journal,
     })
@@ -240,28 +244,30 @@ fn engine_options(wallet: &SettleContext, new_journal: bool) -> anyhow::Result<E
 
 #[derive(Debug)]
 struct SinglePartyKeys {
-    name: String,
+    party_name: String,
     signer: Arc<dyn Signer>,
     /// The party file, which is used instead of `signer` if the party has a stored party file or a signing policy.
-    file: Option<PartyFile>,
+    party_file: Option<PartyFile>,
 }
 
 impl SinglePartyKeys {
     fn new(name: String, keys: &Keyring) -> Self {
         let mut file = keys.party_file();
         file.keys = keys.keys_matching(|_| true).into_iter().map(|key| key.source).collect();
-        let uses_file = keys.stored_party_file_path().is_some() || keys.status.policy().is_some();
-        Self { name, signer: keys.signer(), file: uses_file.then_some(file) }
+        let uses_file = keys.stored_party_file_path().is_some() || keys.policy_status.policy().is_some();
+        Self { party_name: name, signer: keys.signer(), party_file: uses_file.then_some(file) }
     }
 }
 
 impl KeyService for SinglePartyKeys {
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
-        Ok(BTreeMap::from_iter(self.file.is_none().then(|| (self.name.clone(), Arc::clone(&self.signer)))))
+        Ok(BTreeMap::from_iter(
+            self.party_file.is_none().then(|| (self.party_name.clone(), Arc::clone(&self.signer))),
+        ))
     }
 
     fn party_files(&self) -> Result<BTreeMap<String, Result<PartyFile, DeskFault>>, DeskFault> {
-        Ok(self.file.iter().map(|file| (self.name.clone(), Ok(file.clone()))).collect())
+        Ok(self.party_file.iter().map(|file| (self.party_name.clone(), Ok(file.clone()))).collect())
     }
 
     fn create(&self, _name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
@@ -275,9 +281,10 @@ async fn start_file_run(
     file: &SpooledFile,
     arguments: &SettleArguments,
     wallet: &SettleContext,
-) -> anyhow::Result<FileRun> {
-    let (files, json) = (engine.files(), wallet.json);
-    let mut options = FileOptions { party: Some(wallet.keys.party().address()), ..arguments.options()? };
+) -> anyhow::Result<TradeFileExecution> {
+    let (files, json) = (engine.trade_file_service(), wallet.is_json_output);
+    let mut options =
+        FileOptions { default_party: Some(wallet.keys.party().address()), ..arguments.trade_file_options()? };
     let save_as =
         arguments.save_mapping.as_deref().map(|name| SavedMapping::validate_name("save-mapping", name)).transpose()?;
     let disk: Arc<dyn DeskDisk> = Arc::new(LocalDisk);
@@ -298,24 +305,24 @@ async fn start_file_run(
         };
         if !may_prompt {
             let columns =
-                ambiguities.interpretation_report.iter().map(|reading| sanitise_for_terminal(&reading.to_string()));
+                ambiguities.field_mapping_report.iter().map(|reading| sanitise_for_terminal(&reading.to_string()));
             let texts: Vec<String> = ambiguities.questions.iter().map(question_text).chain(columns).collect();
             bail!("nothing was settled:\n{}\nTo answer only once, add --save-mapping NAME.", texts.join("\n"));
         }
         for question in ambiguities.questions {
-            let option = question.option;
+            let option = question.resolving_option_name;
             options.set_option(option, &spawn_blocking(move || prompt_for_choice(&question)).await??)?;
         }
     };
     if let Some(name) = save_as {
-        let mapping = reviewed_file.mapping(&name)?;
+        let mapping = reviewed_file.to_saved_mapping(&name)?;
         spawn_blocking(move || mappings.save(&mapping)).await?.context("nothing was settled")?;
     }
     files.start_execution(Arc::new(UnrestrictedCaller), reviewed_file).await.context("nothing was settled")
 }
 
 impl SettleArguments {
-    fn options(&self) -> anyhow::Result<FileOptions> {
+    fn trade_file_options(&self) -> anyhow::Result<FileOptions> {
         let Self { dry_run, decimal_mark, date_order, .. } = *self;
         let mut options = FileOptions { dry_run, decimal_mark, date_order, ..FileOptions::default() };
         for (option, values) in [
@@ -333,8 +340,8 @@ impl SettleArguments {
 }
 
 /// Prints each line's report and writes the response file. If either output fails, the whole file is still settled.
-async fn report_results(run: FileRun, arguments: &SettleArguments, json: bool) -> anyhow::Result<ExitCode> {
-    let FileRun { line_count: lines, reports, response: mut response_writer, .. } = run;
+async fn report_results(run: TradeFileExecution, arguments: &SettleArguments, json: bool) -> anyhow::Result<ExitCode> {
+    let TradeFileExecution { line_count: lines, reports, response: mut response_writer, .. } = run;
     let to_stdout = arguments.output.as_deref().is_some_and(is_standard_stream);
     let stdout = || -> Box<dyn Write + Send> { Box::new(io::stdout()) };
     let mut listing = ReportSink((!to_stdout).then(|| Ok(stdout())));
@@ -348,7 +355,7 @@ async fn report_results(run: FileRun, arguments: &SettleArguments, json: bool) -
     while let Some(next) = reports.next().await {
         let next = next.into_iter().collect::<Result<Vec<_>, _>>()?;
         next.iter().for_each(|report| *counts.entry(report.status).or_default() += 1);
-        if let Some(reading) = next.first().and_then(|report| report.interpretation_report.as_ref()).filter(|_| !json) {
+        if let Some(reading) = next.first().and_then(|report| report.column_interpretation.as_ref()).filter(|_| !json) {
             bar.suspend(|| drop(writeln!(io::stderr(), "{}", sanitise_for_terminal(&reading.to_string()))));
         }
         let bytes =
@@ -378,7 +385,8 @@ fn line_text(report: LineReport, json: bool) -> anyhow::Result<String> {
     if json {
         return Ok(serde_json::to_string(&LineReportView::from(report))? + "\n");
     }
-    let (line, status, reference) = (report.line, report.status.name(), report.reference.as_deref().unwrap_or("-"));
+    let (line, status, reference) =
+        (report.line_number, report.status.name(), report.reference.as_deref().unwrap_or("-"));
     let number = report.error.as_ref().map(|error| format!(" [{} {}]", error.code(), error.name()));
     let text = format!("line {line:<6} {status:<10}  {reference}  {}{}", report.detail(), number.unwrap_or_default());
     Ok(sanitise_for_terminal(&text) + "\n")
@@ -390,7 +398,7 @@ fn format_summary(counts: &BTreeMap<LineStatus, u64>, dry_run: bool) -> String {
     if dry_run {
         text.push_str(" This was a dry run: nothing was settled.");
     }
-    if counts.contains_key(&LineStatus::Open) {
+    if counts.contains_key(&LineStatus::AwaitingCounterparty) {
         text.push_str(" An open line settles when the counterparty submits the same trade.");
     }
     if counts.contains_key(&LineStatus::Failed) {

@@ -30,7 +30,7 @@ use super::history;
 use super::request::{RequestedOperation, SigningRequest};
 use super::session::{WalletSession, confirm, explain_shortage};
 use crate::cli::naming::NameFormatter;
-use arguments::{CountersignArguments, ExpectOption, OfferArguments};
+use arguments::{CountersignArguments, ExpectedSwapOption, OfferArguments};
 use file::{AcceptedOffer, SignedOffer};
 
 pub(super) use arguments::SwapCommand;
@@ -51,14 +51,14 @@ struct SwapLegs {
 impl WalletSession {
     pub(super) async fn swap(&self, command: SwapCommand) -> anyhow::Result<ExitCode> {
         match command {
-            SwapCommand::Offer(arguments) => self.offer(arguments).await,
+            SwapCommand::Offer(arguments) => self.create_offer(arguments).await,
             SwapCommand::Countersign(arguments) => self.countersign(arguments).await,
-            SwapCommand::Submit { acceptance, expected } => self.submit(&acceptance, &expected).await,
-            SwapCommand::Outcome { acceptance } => print_outcome(&self.client, &acceptance, self.json).await,
+            SwapCommand::Submit { acceptance, expected } => self.submit_accepted_offer(&acceptance, &expected).await,
+            SwapCommand::Outcome { acceptance } => print_outcome(&self.client, &acceptance, self.is_json_output).await,
         }
     }
 
-    async fn offer(&self, arguments: OfferArguments) -> anyhow::Result<ExitCode> {
+    async fn create_offer(&self, arguments: OfferArguments) -> anyhow::Result<ExitCode> {
         let OfferArguments {
             with,
             pay,
@@ -82,7 +82,7 @@ impl WalletSession {
                 swap_legs.incoming.asset
             );
         }
-        self.confirm_issued(&swap_legs.incoming.asset).await?;
+        self.prompt_if_asset_never_issued(&swap_legs.incoming.asset).await?;
         let validity = validity_ms(expires_in, &context)?;
         let existing_offer =
             would_overwrite(&output).then(|| SignedOffer::read(&output).ok().map(|signed| signed.offer));
@@ -90,7 +90,7 @@ impl WalletSession {
         let (terms, reference_option) = match existing_offer {
             Some(Some(existing_offer)) if existing_offer.terms().legs == legs => (
                 existing_offer.terms().clone(),
-                preserve_reference(reference_option, existing_offer.references().first(), &output)?,
+                reuse_existing_swap_reference(reference_option, existing_offer.references().first(), &output)?,
             ),
             Some(_) => {
                 bail!("{} already exists and is not an offer of this swap: choose another file", output.display())
@@ -105,7 +105,7 @@ impl WalletSession {
             return Err(already_settled_error
                 .context("this swap has settled already: for a new swap, use another file and reference"));
         }
-        let share = self.build_share(&swap_legs, reference_option).await?;
+        let share = self.build_own_swap_share(&swap_legs, reference_option).await?;
         let context = Context { valid_until: self.client.now().plus_millis(validity), ..context };
         let signed = self.sign_offer(SwapOffer::new(&context, terms, share)?).await?;
         signed.write(&output)?;
@@ -116,12 +116,12 @@ impl WalletSession {
 
     /// Signs an offer with the available spend keys. An offer is not binding, so one key is enough.
     async fn sign_offer(&self, offer: SwapOffer) -> anyhow::Result<SignedOffer> {
-        let (policy, spend) = (self.keys.status.id(), self.keys.policy().spend);
+        let (policy, spend) = (self.keys.policy_status.id(), self.keys.policy().spend);
         let mut signatures = KeySignatures::new();
         let mut failure = None;
         for key in self.keys.keys_matching(|key| spend.keys.contains(key)) {
             if signatures.len() < spend.threshold.into() {
-                match key.sign(SignedOffer::message(&offer, policy)).await {
+                match key.sign(SignedOffer::message_to_sign(&offer, policy)).await {
                     Ok(signature) => _ = signatures.insert(key.public_key(), signature),
                     Err(fault) => failure = Some(fault),
                 }
@@ -157,9 +157,9 @@ impl WalletSession {
         }
         let swap_legs = self.offer_legs(offer)?;
         self.print_offer(offer, &swap_legs).await?;
-        let is_expected = self.check_expected(&expected, &swap_legs).await?;
+        let is_expected = self.check_expected_legs(&expected, &swap_legs).await?;
         if let Some(transaction) = outcome::settling_transaction(&self.client, offer.terms()).await? {
-            return Ok(outcome::print_settled(offer.terms(), &transaction, self.json));
+            return Ok(outcome::print_settled(offer.terms(), &transaction, self.is_json_output));
         }
         self.require_unexpired(offer)?;
         self.check_offer_keys(&signed).await?;
@@ -173,19 +173,21 @@ impl WalletSession {
             )));
         }
         let reference_option = match read_existing_acceptance(&output, offer)? {
-            Some(earlier) => preserve_reference(reference_option, earlier.reference_of(&self.keys.party()), &output)?,
+            Some(earlier) => {
+                reuse_existing_swap_reference(reference_option, earlier.reference_of(&self.keys.party()), &output)?
+            }
             None => reference_option,
         };
         if !is_expected && self.request_file.is_none() {
             self.confirm_swap(&swap_legs).await?;
         }
-        let share = self.build_share(&swap_legs, reference_option).await?;
+        let share = self.build_own_swap_share(&swap_legs, reference_option).await?;
         // Use the terms' nonce as the transaction's nonce, so that the nonce does not change if the command is run
         // again.
         let prepared = offer.complete(&Context { nonce: offer.terms().nonce, ..context }, offer.terms(), &share)?;
         if self.request_file.is_some() {
             return self
-                .prepare_request(RequestedOperation::Countersign(prepared.body().clone().into(), signed.to_text()))
+                .prepare_request(RequestedOperation::CountersignOffer(prepared.body().clone().into(), signed.to_text()))
                 .await;
         }
         let prepared = self.client.sign_with(&*self.keys.signer(), prepared).await?;
@@ -213,7 +215,7 @@ impl WalletSession {
         output: &Path,
     ) -> anyhow::Result<ExitCode> {
         if let Some(exit_code) =
-            outcome::print_if_final(&self.client, signed.offer.terms(), &acceptance, self.json).await?
+            outcome::print_if_final(&self.client, signed.offer.terms(), &acceptance, self.is_json_output).await?
         {
             return Ok(exit_code);
         }
@@ -228,7 +230,7 @@ impl WalletSession {
         Ok(ExitCode::SUCCESS)
     }
 
-    async fn submit(&self, file: &Path, expected: &ExpectOption) -> anyhow::Result<ExitCode> {
+    async fn submit_accepted_offer(&self, file: &Path, expected: &ExpectedSwapOption) -> anyhow::Result<ExitCode> {
         let accepted_offer = AcceptedOffer::read(file)?;
         let (offer, acceptance) = (&accepted_offer.signed_offer.offer, &accepted_offer.acceptance);
         if offer.party() != self.keys.party() {
@@ -241,8 +243,10 @@ impl WalletSession {
         let prepared = offer.verify(&self.client.context().await?, acceptance)?;
         let swap_legs = self.offer_legs(offer)?;
         self.print_offer(offer, &swap_legs).await?;
-        let is_expected = self.check_expected(expected, &swap_legs).await?;
-        if let Some(exit_code) = outcome::print_if_final(&self.client, offer.terms(), acceptance, self.json).await? {
+        let is_expected = self.check_expected_legs(expected, &swap_legs).await?;
+        if let Some(exit_code) =
+            outcome::print_if_final(&self.client, offer.terms(), acceptance, self.is_json_output).await?
+        {
             return Ok(exit_code);
         }
         self.require_unexpired(offer)?;
@@ -252,7 +256,10 @@ impl WalletSession {
         let has_quorum = self.check_offer_keys(&accepted_offer.signed_offer).await?;
         if self.request_file.is_some() {
             return self
-                .prepare_request(RequestedOperation::Swap(prepared.body().clone().into(), accepted_offer.to_text()))
+                .prepare_request(RequestedOperation::CompleteSwap(
+                    prepared.body().clone().into(),
+                    accepted_offer.to_text(),
+                ))
                 .await;
         }
         // If fewer keys than the spend threshold signed the offer, ask the user to confirm before signing the swap with
@@ -260,7 +267,7 @@ impl WalletSession {
         if !has_quorum && !is_expected {
             self.confirm_swap(&swap_legs).await?;
         }
-        self.submit_signed(offer, self.client.sign_with(&*self.keys.signer(), prepared).await?).await
+        self.submit_signed_swap(offer, self.client.sign_with(&*self.keys.signer(), prepared).await?).await
     }
 
     /// Checks a swap acceptance's signatures against the counterparty's current keys. Returns `None` if they are valid.
@@ -297,10 +304,10 @@ impl WalletSession {
         self.keys.check_read_access()?;
         let AcceptedOffer { signed_offer: signed, acceptance } = AcceptedOffer::parse(accepted)?;
         let prepared = signed.offer.verify(&self.client.context().await?, &acceptance)?;
-        self.submit_signed(&signed.offer, request.authorize(0, prepared)?).await
+        self.submit_signed_swap(&signed.offer, request.authorize(0, prepared)?).await
     }
 
-    async fn submit_signed(&self, offer: &SwapOffer, prepared: Prepared) -> anyhow::Result<ExitCode> {
+    async fn submit_signed_swap(&self, offer: &SwapOffer, prepared: Prepared) -> anyhow::Result<ExitCode> {
         let signed = prepared.finish()?;
         self.progress.mark_submitted(&signed.unresolved());
         let outcome = self.client.submit(&signed).await;
@@ -310,7 +317,7 @@ impl WalletSession {
             && let Some(winner) = outcome::settling_transaction(&self.client, offer.terms()).await?
         {
             self.progress.finish();
-            return Ok(outcome::print_settled(offer.terms(), &winner, self.json));
+            return Ok(outcome::print_settled(offer.terms(), &winner, self.is_json_output));
         }
         outcome.rejection().into_iter().for_each(outcome::explain_spent_input);
         self.print_outcome(&outcome, Some(offer.terms()))
@@ -353,7 +360,7 @@ impl WalletSession {
     }
 
     /// Returns whether the user passed `--expect`. Fails if `--expect` describes a different swap.
-    async fn check_expected(&self, expected: &ExpectOption, swap_legs: &SwapLegs) -> anyhow::Result<bool> {
+    async fn check_expected_legs(&self, expected: &ExpectedSwapOption, swap_legs: &SwapLegs) -> anyhow::Result<bool> {
         let [with, pay, pay_asset, receive, receive_asset] = expected.expect.as_slice() else { return Ok(false) };
         let amount =
             |text: &str| text.parse::<DecimalAmount>().with_context(|| format!("--expect: the amount {text:?}"));
@@ -368,7 +375,7 @@ impl WalletSession {
 
     /// Asks the user to confirm a swap. Fails if prompting is impossible, because nothing may be signed without review.
     async fn confirm_swap(&self, swap_legs: &SwapLegs) -> anyhow::Result<()> {
-        if self.json || !stdin().is_terminal() || !stderr().is_terminal() {
+        if self.is_json_output || !stdin().is_terminal() || !stderr().is_terminal() {
             let swap = self.describe_swap(swap_legs).await?;
             bail!(
                 "nothing was signed: {swap}. To sign this swap, confirm it with --expect WITH PAY PAY_ASSET \
@@ -389,7 +396,11 @@ impl WalletSession {
     }
 
     /// Builds this party's contribution to the swap transaction: its reference, and the positions that pay its leg.
-    async fn build_share(&self, swap_legs: &SwapLegs, reference_option: ReferenceOption) -> anyhow::Result<SwapShare> {
+    async fn build_own_swap_share(
+        &self,
+        swap_legs: &SwapLegs,
+        reference_option: ReferenceOption,
+    ) -> anyhow::Result<SwapShare> {
         let (reference, account) = (self.require_unused_reference(reference_option).await?, self.open_account().await?);
         let Leg { payer, asset, quantity, .. } = swap_legs.outgoing;
         let account = reference.iter().fold(account, |account, reference| account.with_reference(reference.clone()));
@@ -425,7 +436,7 @@ impl WalletSession {
     /// Prints the amounts that this party pays and receives. Prints nothing with `--json`, where the result includes
     /// the terms.
     async fn print_offer(&self, offer: &SwapOffer, swap_legs: &SwapLegs) -> anyhow::Result<()> {
-        if !self.json {
+        if !self.is_json_output {
             println!("terms {}\n    {}", offer.terms().id(), self.describe_swap(swap_legs).await?);
             let name_formatter = NameFormatter::for_assets(&self.client, &self.address_book, []).await?;
             offer
@@ -446,12 +457,12 @@ impl WalletSession {
         acceptance: Option<&SwapAcceptance>,
     ) {
         let (file, valid_until) = (file.display().to_string(), history::format_log_time(offer.valid_until()));
-        if self.json {
+        if self.is_json_output {
             let mut report = json!({ "outcome": outcome_name, "file": file, "terms": json::terms(offer.terms()), "valid_until": valid_until });
             if let Some(acceptance) = acceptance {
                 report["transaction"] = acceptance.transaction().to_string().into();
             }
-            if let Some(warning) = self.reference_warning.get() {
+            if let Some(warning) = self.reference_reuse_warning.get() {
                 report["warnings"] = json!([warning]);
             }
             println!("{report}");
@@ -494,7 +505,7 @@ fn read_existing_acceptance(file: &Path, offer: &SwapOffer) -> anyhow::Result<Op
 
 /// Returns the existing swap file's reference, so that renewing the swap preserves it even if `--reference` is omitted.
 /// Without the reference, the same trade could settle a second time by another method.
-fn preserve_reference(
+fn reuse_existing_swap_reference(
     requested: ReferenceOption,
     earlier: Option<&SettlementReference>,
     file: &Path,

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
-use bench::proofs::{AttestationTimes, audit_proofs};
+use bench::proofs::{AttestationArrivalTimes, audit_proofs};
 use bench::report::Report;
 use client::{AuditOptions, TrustedNodes};
 use ledger::Party;
@@ -250,7 +250,8 @@ async fn the_final_verification_accepts_a_checkpoint_at_the_last_batch() {
     let options = AuditOptions { nodes, provers: provers.clone(), required: 1, first_batch: 1, last_batch: None };
     let (_, checkpoint) = client.audit(&options, None, |_, _| {}).await.unwrap();
     let mut report = Report::default();
-    audit_proofs(&client, &provers, Some(checkpoint), &AttestationTimes::default(), |_, _| {}, &mut report).await;
+    audit_proofs(&client, &provers, Some(checkpoint), &AttestationArrivalTimes::default(), |_, _| {}, &mut report)
+        .await;
     assert_eq!(report.problems, [""; 0]);
     assert_eq!(report.proofs.unwrap().attested_transactions, 0);
     assert!(tokio::task::spawn_blocking(|| dev.interrupt()).await.unwrap());

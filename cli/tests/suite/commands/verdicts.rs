@@ -201,7 +201,7 @@ async fn the_verifier_accepts_the_json_that_nodes_write() {
 
     let attestation =
         AttestationFile::read(&std::fs::read(fixture_path("attestation.json")).unwrap()).unwrap().attestation;
-    let written = json::attestation(7, &attestation).to_string();
+    let written = json::attestation_to_json(7, &attestation).to_string();
     assert_eq!(AttestationFile::read(written.as_bytes()).unwrap().number, Some(7));
     let mut head = fixture_json("node-settled.receipt")["signed_head"].take();
     assert!(read_signed_head(head.to_string().as_bytes()).is_ok());
@@ -216,7 +216,7 @@ async fn the_verifier_accepts_the_json_that_nodes_write() {
     let unfunded = unfunded.sign(&key).unwrap().finish().unwrap();
     assert!(!client.submit(&unfunded).await.is_committed());
     let mut receipt =
-        json::receipt_with_transaction(&client.receipt(&unfunded.id()).await.unwrap(), Some(unfunded.bytes()));
+        json::receipt_with_transaction_to_json(&client.receipt(&unfunded.id()).await.unwrap(), Some(unfunded.bytes()));
     let verdict = |receipt: &Value| {
         let file = ReceiptFile::read(receipt.to_string().as_bytes()).unwrap();
         file.verify(&mut FixedKeys::new(ledger.trusted()), &client::AddressBook::default()).map(|it| it.verdict()).ok()

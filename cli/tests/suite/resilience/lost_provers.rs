@@ -54,7 +54,7 @@ impl PrunedLedgerFixture {
             drop(self.client.submit(&build_signed_issuance(&self.client, &key(1), key(2).party(), 1).await).await);
             // Pause between commits. Pruning depends on log time, so committing more batches would not speed it up.
             tokio::time::sleep(Duration::from_millis(200)).await;
-            self.client.coverage(Consistency::Linearizable).await.ok().filter(&condition)
+            self.client.proof_coverage(Consistency::Linearizable).await.ok().filter(&condition)
         })
         .await;
     }
@@ -66,14 +66,14 @@ impl PrunedLedgerFixture {
     async fn prune_past_the_head(&self) {
         self.run_ok("admin keep-history 10s");
         let next = self.next_batch().await;
-        self.commit_until(|coverage| coverage.earliest_evidence_batch > next).await;
+        self.commit_until(|coverage| coverage.earliest_batch_with_evidence > next).await;
     }
 
     /// Commits transactions until `prover` has proved a new batch and all earlier batches are proved.
     async fn wait_until_attesting(&self, prover: Party) {
         let next = self.next_batch().await;
         self.commit_until(|it| {
-            it.batches_by_prover.get(&prover).is_some_and(|batches| batches.last() >= Some(next))
+            it.proved_batches_by_prover.get(&prover).is_some_and(|batches| batches.last() >= Some(next))
                 && it.proved_batches.first_missing(1) > next
         })
         .await;

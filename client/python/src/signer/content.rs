@@ -14,13 +14,13 @@ use crate::failure::{BindingResult, Failure};
 /// The content of a signing request. Requests are sent between machines, so add a new variant instead of changing the
 /// encoding of an existing variant.
 #[derive(BorshSerialize, BorshDeserialize)]
-pub(crate) enum Content {
+pub(crate) enum SigningRequestContent {
     Transaction(Party, Option<PolicyId>, Box<Body>),
     ReadCredential(Option<PolicyId>, UnsignedPass),
     PolicyChange(Box<PolicyChange>),
 }
 
-impl Content {
+impl SigningRequestContent {
     pub(super) fn from_signing_content(content: SigningContent<'_>) -> Option<Self> {
         Some(match content {
             SigningContent::Transaction(party, policy, prepared) => {
@@ -39,13 +39,13 @@ pub(crate) fn decode_request(py: Python<'_>, bytes: &[u8]) -> BindingResult<([u8
     let invalid = |_| Failure::invalid("this is not a signing request: pass the unchanged result of bytes(request)");
     py.detach(|| {
         let (message, encoded, mut json, party, policy) = match borsh::from_slice(bytes).map_err(invalid)? {
-            Content::Transaction(party, policy, body) => {
+            SigningRequestContent::Transaction(party, policy, body) => {
                 let message_under_policy =
                     |policy| authorization_message(&body.id(), body.atomic.as_ref(), &party, &policy);
                 let message = policy.map_or_else(|| body.signed_message(), message_under_policy);
                 (message, canonical_bytes(&body), decoded::transaction_json(&body), party, policy)
             }
-            Content::ReadCredential(policy, credential) => {
+            SigningRequestContent::ReadCredential(policy, credential) => {
                 let message =
                     policy.map_or_else(|| credential.message(), |policy| ReadCredential::message(&credential, &policy));
                 (
@@ -56,7 +56,7 @@ pub(crate) fn decode_request(py: Python<'_>, bytes: &[u8]) -> BindingResult<([u8
                     policy,
                 )
             }
-            Content::PolicyChange(change) => (
+            SigningRequestContent::PolicyChange(change) => (
                 change.message(),
                 canonical_bytes(&change),
                 decoded::policy_change_json(&change),

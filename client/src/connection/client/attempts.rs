@@ -43,7 +43,7 @@ struct FailedAttempts {
     /// restored from a backup.
     blocked_parties: BTreeSet<Party>,
     /// The latest error for each endpoint that was unreachable or serves another ledger, by endpoint index.
-    unreachable_endpoints: BTreeMap<usize, Problem>,
+    unreachable_errors_by_endpoint: BTreeMap<usize, Problem>,
 }
 
 impl Client {
@@ -52,7 +52,7 @@ impl Client {
     where
         F: Future<Output = Result<T, Problem>>,
     {
-        let result = self.call_with_endpoint(self.deadline(), attempt).await;
+        let result = self.call_with_failover(self.new_call_deadline(), attempt).await;
         result.map(|(_, response)| response).map_err(|(problem, _)| problem)
     }
 
@@ -62,7 +62,7 @@ impl Client {
     where
         F: Future<Output = Result<T, Problem>>,
     {
-        match self.call_with_endpoint(self.deadline(), attempt).await {
+        match self.call_with_failover(self.new_call_deadline(), attempt).await {
             Ok((_, response)) => Ok(response),
             Err((problem, true)) if problem.retry() != Retry::Never => Err(problem.with_unknown_outcome()),
             Err((problem, _)) => Err(problem),
@@ -79,13 +79,13 @@ impl Client {
         F: Future<Output = Result<MessageStream<T>, Problem>>,
     {
         let (position, stream) =
-            self.call_with_endpoint(self.deadline(), attempt).await.map_err(|(problem, _)| problem)?;
+            self.call_with_failover(self.new_call_deadline(), attempt).await.map_err(|(problem, _)| problem)?;
         Ok((position, self.monitor_stream(position, stream)))
     }
 
     /// Makes one attempt to open a submission stream to an endpoint.
     pub(crate) async fn open_submission_stream(&self, position: usize) -> Result<BatchStream, Problem> {
-        let end = Instant::now() + self.response_wait_max();
+        let end = Instant::now() + self.node_response_timeout();
         let open_attempt = async {
             let node = self.verified_node(position, end).await?;
             tokio::select! {
@@ -93,7 +93,7 @@ impl Client {
                 opened = node.submit_batches() => Ok(opened?),
                 // Report the timeout as `Unreachable` instead of an unknown outcome, because no submission has been
                 // sent yet.
-                AttemptFailure { problem, responsive_endpoint } = self.attempt_timeout(position, end) => {
+                AttemptFailure { problem, responsive_endpoint } = self.wait_for_attempt_timeout(position, end) => {
                     let problem = Problem::new(ProblemKind::Unreachable, format!("cannot open a stream: {}", problem.message));
                     Err(AttemptFailure { problem, responsive_endpoint })
                 }
@@ -106,7 +106,7 @@ impl Client {
 
     /// Retries a call until it succeeds, fails permanently or reaches the deadline. On success, returns the responding
     /// endpoint's position and the response. On failure, returns the error and whether any attempt may have executed.
-    pub(super) async fn call_with_endpoint<T, F>(
+    pub(super) async fn call_with_failover<T, F>(
         &self,
         deadline: Instant,
         attempt: impl Fn(Arc<dyn LedgerApi>) -> F,
@@ -122,12 +122,12 @@ impl Client {
             may_have_executed: false,
             credential_refusal_count: 0,
             blocked_parties: BTreeSet::new(),
-            unreachable_endpoints: unreachable,
+            unreachable_errors_by_endpoint: unreachable,
         };
         // Continue to poll earlier attempts on unresponsive nodes, so that a late response is still accepted.
         let mut overdue_attempts = FuturesUnordered::new();
         loop {
-            let position = self.next_endpoint(&failed_attempts);
+            let position = self.select_endpoint_for_attempt(&failed_attempts);
             let end = Instant::now() + self.attempt_time_limit(deadline);
             let result = match self.verified_node(position, end).await {
                 Ok(node) => {
@@ -139,7 +139,7 @@ impl Client {
                             biased;
                             response = &mut current_attempt => break response.map_err(AttemptFailure::from),
                             Some(late) = overdue_attempts.next() => if let Ok(response) = late { break Ok(response) },
-                            failure = self.attempt_timeout(position, end) => break Err(failure),
+                            failure = self.wait_for_attempt_timeout(position, end) => break Err(failure),
                         }
                     };
                     if result.as_ref().is_err_and(|failure| failure.responsive_endpoint.is_some()) {
@@ -151,8 +151,8 @@ impl Client {
             };
             let failure = match result {
                 Ok((position, response)) => {
-                    self.shared.has_received_response.store(true, Ordering::Relaxed);
-                    self.shared.endpoint_table.record_response(self.table_index(position));
+                    self.inner.has_received_response.store(true, Ordering::Relaxed);
+                    self.inner.endpoint_table.record_response(self.endpoint_table_index(position));
                     return Ok((position, response));
                 }
                 Err(failure) => failure,
@@ -164,11 +164,11 @@ impl Client {
 
     /// Chooses the endpoint for the next attempt: the endpoint in use, unless this call has already found it
     /// unreachable and an alternative remains.
-    fn next_endpoint(&self, failed_attempts: &FailedAttempts) -> usize {
-        let current = self.current_endpoint_position();
-        let mut positions = (0..self.shared.endpoints.len()).map(|step| current.wrapping_add(step));
+    fn select_endpoint_for_attempt(&self, failed_attempts: &FailedAttempts) -> usize {
+        let current = self.endpoint_cursor();
+        let mut positions = (0..self.inner.endpoint_indices.len()).map(|step| current.wrapping_add(step));
         let next = positions
-            .find(|it| !failed_attempts.unreachable_endpoints.contains_key(&self.table_index(*it)))
+            .find(|it| !failed_attempts.unreachable_errors_by_endpoint.contains_key(&self.endpoint_table_index(*it)))
             .unwrap_or(current);
         if next != current {
             self.switch_endpoint(current, next);
@@ -182,7 +182,7 @@ impl Client {
         position: usize,
         end: Instant,
     ) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
-        let (endpoint_table, endpoint) = (&self.shared.endpoint_table, self.table_index(position));
+        let (endpoint_table, endpoint) = (&self.inner.endpoint_table, self.endpoint_table_index(position));
         if let Some(node) = endpoint_table.verified_node(endpoint) {
             return Ok(node);
         }
@@ -191,14 +191,14 @@ impl Client {
     }
 
     /// Completes when the attempt reaches its deadline or its node is found unresponsive.
-    fn attempt_timeout(&self, position: usize, end: Instant) -> BoxFuture<'_, AttemptFailure> {
+    fn wait_for_attempt_timeout(&self, position: usize, end: Instant) -> BoxFuture<'_, AttemptFailure> {
         Box::pin(async move {
             tokio::select! {
                 biased;
                 // Wait for the attempt's deadline, or for the node to become unresponsive. Both branches are cancel
                 // safe.
                 () = sleep_until(end) => Problem::new(ProblemKind::Timeout, "the node did not respond in time").into(),
-                failure = self.shared.endpoint_table.watch_call(self.table_index(position)) => failure,
+                failure = self.inner.endpoint_table.detect_failure_during_call(self.endpoint_table_index(position)) => failure,
             }
         })
     }
@@ -219,22 +219,22 @@ impl Client {
         }
         failed.may_have_executed |= problem.effect() == Effect::Unknown;
         match problem.kind == ProblemKind::Unreachable && !is_silent {
-            true => failed.unreachable_endpoints.insert(self.table_index(position), problem.clone()),
-            false => failed.unreachable_endpoints.remove(&self.table_index(position)),
+            true => failed.unreachable_errors_by_endpoint.insert(self.endpoint_table_index(position), problem.clone()),
+            false => failed.unreachable_errors_by_endpoint.remove(&self.endpoint_table_index(position)),
         };
         if blocked_party_from_problem(&problem)
-            .is_some_and(|it| self.shared.credentials.mark_blocked(&it) && failed.blocked_parties.insert(it))
+            .is_some_and(|it| self.inner.credentials.mark_blocked(&it) && failed.blocked_parties.insert(it))
         {
             // Retry immediately. The next attempt omits the blocked party's read credential, unless the call requires
             // it.
             return Ok(Duration::ZERO);
         }
-        let refusal = CredentialRefusal::from_problem(&problem)
-            .filter(|refusal| self.shared.credentials.record_refusal(*refusal));
+        let refusal =
+            CredentialRefusal::from_problem(&problem).filter(|refusal| self.inner.credentials.record_refusal(*refusal));
         failed.credential_refusal_count += u32::from(refusal.is_some());
         // Allow two extra credential refusals if signing policies are in use, because a policy can change again while a
         // read credential is being renewed.
-        let refusals_max = self.endpoint_count() + if self.shared.policies.is_empty() { 0 } else { 2 };
+        let refusals_max = self.endpoint_count() + if self.inner.policies.is_empty() { 0 } else { 2 };
         match problem.retry() {
             // Retry immediately with read credentials, because the refusal has just revealed that the ledger is
             // private.
@@ -262,8 +262,8 @@ impl Client {
             Retry::Later => {}
             Retry::Elsewhere => self.fail_over_from(position),
         }
-        let all_unreachable = (failed.unreachable_endpoints.len() == self.shared.endpoints.len())
-            .then(|| all_unreachable_error(&failed.unreachable_endpoints));
+        let all_unreachable = (failed.unreachable_errors_by_endpoint.len() == self.inner.endpoint_indices.len())
+            .then(|| all_unreachable_error(&failed.unreachable_errors_by_endpoint));
         if let Some(all_unreachable) =
             all_unreachable.as_ref().filter(|all_unreachable| self.should_fail_early(failed, all_unreachable))
         {
@@ -280,17 +280,18 @@ impl Client {
     /// Returns whether to fail a call before its deadline because none of the ledger's nodes could be reached.
     fn should_fail_early(&self, failed_attempts: &FailedAttempts, all_unreachable: &Problem) -> bool {
         let (waited, mismatch) = (failed_attempts.started_at.elapsed(), LedgerMismatch::of(all_unreachable));
-        let nodes = &self.shared.endpoint_table.nodes()[self.shared.endpoints.clone()];
-        let lookup = nodes.iter().filter_map(|node| Some(tls::lookup_delay(node.address()?, waited))).max();
-        let contact = self.shared.first_contact_timeout.saturating_add(lookup.unwrap_or_default());
-        failed_attempts.unreachable_endpoints.values().all(|problem| LedgerMismatch::of(problem).is_some())
+        let nodes = &self.inner.endpoint_table.nodes()[self.inner.endpoint_indices.clone()];
+        let lookup =
+            nodes.iter().filter_map(|node| Some(tls::time_spent_in_first_lookup(node.address()?, waited))).max();
+        let contact = self.inner.first_contact_timeout.saturating_add(lookup.unwrap_or_default());
+        failed_attempts.unreachable_errors_by_endpoint.values().all(|problem| LedgerMismatch::of(problem).is_some())
             || (mismatch == Some(LedgerMismatch::OtherIncarnation) && waited >= LEDGER_MISMATCH_TIMEOUT)
-            || (!self.shared.has_received_response.load(Ordering::Relaxed) && waited >= contact)
+            || (!self.inner.has_received_response.load(Ordering::Relaxed) && waited >= contact)
     }
 
     /// Records a failure, and switches from an unresponsive node to a responsive one.
     fn record_failure(&self, position: usize, failure: AttemptFailure) -> Problem {
-        self.shared.endpoint_table.record_failure(self.table_index(position), &failure.problem);
+        self.inner.endpoint_table.record_failure(self.endpoint_table_index(position), &failure.problem);
         self.observe_failure(&failure.problem);
         if let Some(responsive_endpoint) = failure.responsive_endpoint {
             self.switch_endpoint(position, responsive_endpoint);
@@ -301,13 +302,14 @@ impl Client {
     /// Wraps a stream so that it ends with an error if its node becomes unresponsive.
     fn monitor_stream<T: Send + 'static>(&self, position: usize, messages: MessageStream<T>) -> MessageStream<T> {
         let (client, endpoint_table, endpoint) =
-            (self.clone(), Arc::clone(&self.shared.endpoint_table), self.table_index(position));
-        let mut open = Some((messages, async move { endpoint_table.watch_stream(endpoint).await }.boxed()));
+            (self.clone(), Arc::clone(&self.inner.endpoint_table), self.endpoint_table_index(position));
+        let mut open =
+            Some((messages, async move { endpoint_table.detect_failure_during_stream(endpoint).await }.boxed()));
         let monitored_stream = stream::poll_fn(move |context| {
             let Some((messages, failure)) = &mut open else { return Poll::Ready(None) };
             let failure = match messages.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(message))) => {
-                    client.shared.endpoint_table.record_response(endpoint);
+                    client.inner.endpoint_table.record_response(endpoint);
                     return Poll::Ready(Some(Ok(message)));
                 }
                 Poll::Ready(Some(Err(problem))) => Some(problem.into()),

@@ -78,14 +78,14 @@ impl Client {
     /// # Errors
     /// If no node has ever responded in time, or the nodes serve an unexpected ledger.
     pub async fn cluster(&self) -> Result<Arc<Cluster>, Problem> {
-        match self.shared.cluster.get_fresh() {
+        match self.inner.cluster_cache.get_fresh() {
             Some(cluster) => Ok(cluster),
             None => Box::pin(self.refresh_cluster()).await,
         }
     }
 
     async fn refresh_cluster(&self) -> Result<Arc<Cluster>, Problem> {
-        let cache = &self.shared.cluster;
+        let cache = &self.inner.cluster_cache;
         let (invalidations, was_invalidated) = {
             let state = cache.lock();
             (
@@ -117,19 +117,19 @@ impl Client {
     /// If no node responds before the client's deadline, or the nodes serve an unexpected ledger.
     #[compiled_once]
     pub async fn fetch_cluster(&self) -> Result<Cluster, Problem> {
-        let invalidations = self.shared.cluster.lock().invalidation_count;
+        let invalidations = self.inner.cluster_cache.lock().invalidation_count;
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let response = node.get_cluster(wire::GetClusterRequest {}).await?;
-            self.shared.endpoint_table.check_ledger(&response).map(|()| response)
+            self.inner.endpoint_table.check_ledger(&response).map(|()| response)
         };
         let response = self.call(attempt).await?;
-        let skew = self.confirmed_skew(self.clock_skew(response.log_time_ms)).await;
-        self.shared.clock_skew_ms.store(skew, Ordering::Relaxed);
+        let skew = self.cross_check_clock_skew_ms(self.clock_skew_ms(response.log_time_ms)).await;
+        self.inner.clock_skew_ms.store(skew, Ordering::Relaxed);
         if response.is_private {
-            self.shared.credentials.mark_private();
+            self.inner.credentials.mark_private();
         }
         let cluster = Cluster::try_from(&response).map_err(|fault| invalid_response(&fault))?;
-        let mut state = self.shared.cluster.lock();
+        let mut state = self.inner.cluster_cache.lock();
         let epoch = response.validators.map_or(state.epoch, |validators| validators.epoch);
         let fresh_for = if epoch < state.epoch { REFRESH_TIMEOUT } else { CACHE_TTL };
         state.cached_cluster = Some((Arc::new(cluster.clone()), Instant::now() + fresh_for));
@@ -140,9 +140,9 @@ impl Client {
 
     /// Returns the clock skew to apply, in milliseconds, after confirming a large `reported` skew with a second node.
     /// Otherwise, one follower with a fast clock could make swap offers lock funds for up to an hour.
-    async fn confirmed_skew(&self, reported: u64) -> u64 {
-        let skew_of = |client: &Self| client.shared.clock_skew_ms.load(Ordering::Relaxed);
-        if !self.shared.cross_checks_clock_skew
+    async fn cross_check_clock_skew_ms(&self, reported: u64) -> u64 {
+        let skew_of = |client: &Self| client.inner.clock_skew_ms.load(Ordering::Relaxed);
+        if !self.inner.cross_checks_clock_skew
             || self.endpoint_count() == 1
             || reported <= skew_of(self) + UNCONFIRMED_SKEW_MS_MAX
         {
@@ -158,6 +158,6 @@ impl Client {
     /// Forces a refresh of the limits before the next transaction is built. Used when a submission was not sequenced,
     /// because its validity period may exceed the ledger's current limit.
     pub(crate) fn invalidate_cluster_cache(&self) {
-        self.shared.cluster.lock().invalidation_count += 1;
+        self.inner.cluster_cache.lock().invalidation_count += 1;
     }
 }

@@ -42,7 +42,7 @@ impl Client {
 
     /// Polls for the outcome of a transaction that the counterparty submits, until the deadline. The local copy is not
     /// submitted, because it is not fully signed, so its rejection would not determine the outcome.
-    pub(super) async fn await_other_signer(&self, token: &Unresolved, deadline: Instant) -> Outcome {
+    pub(super) async fn await_counterparty_submission(&self, token: &Unresolved, deadline: Instant) -> Outcome {
         let mut pause = POLL_INTERVAL_MIN;
         loop {
             if let Some(outcome) = self.look_up_outcome(token, deadline).await {
@@ -52,7 +52,7 @@ impl Client {
                 return Outcome::Rejected { rejection: Rejection::Expired { log_time: self.now() }, record: None };
             }
             if self.now() >= token.valid_until()
-                && self.reach_log_time(token.valid_until(), deadline).await
+                && self.try_advance_log_time_to(token.valid_until(), deadline).await
                 && let Some(outcome) = self.look_up_outcome(token, deadline).await
             {
                 return outcome;
@@ -70,7 +70,7 @@ impl Client {
 
     /// Advances log time on an idle ledger by submitting a probe transaction that is always rejected. Returns whether
     /// log time has reached `time`.
-    pub(crate) async fn reach_log_time(&self, time: LogTime, deadline: Instant) -> bool {
+    pub(crate) async fn try_advance_log_time_to(&self, time: LogTime, deadline: Instant) -> bool {
         let Ok(context) = self.context().await else { return false };
         let Some(probe) = probe_transaction(Context { valid_until: time, ..context }) else { return false };
         let outcomes = self.submit_until(&SignedSubmission::from_transactions(&[probe]), deadline).await;

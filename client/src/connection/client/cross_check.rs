@@ -39,12 +39,12 @@ pub struct Witnesses {
     client: Client,
     stream: Option<CrossCheckStream>,
     /// The index of the endpoint most recently chosen for cross-checking.
-    last_endpoint: usize,
+    last_chosen_endpoint_index: usize,
     excluded_until_by_endpoint: BTreeMap<usize, Instant>,
 }
 
 struct CrossCheckStream {
-    endpoint: usize,
+    endpoint_index: usize,
     next_batch: u64,
     records: BoxStream<'static, Result<BatchRecord, Problem>>,
     total_wait: Duration,
@@ -88,7 +88,7 @@ impl ServedBatch {
     /// them without changing the head.
     #[doc(hidden)]
     #[must_use]
-    pub fn needs_second_node(&self, refutation: Option<&Counterexample>) -> bool {
+    pub fn needs_cross_check(&self, refutation: Option<&Counterexample>) -> bool {
         let Some(Ok(screened)) = precheck_batches([&self.record]).pop() else { return true };
         screened.verified_signature_count().is_err()
             || screened.uses_policies()
@@ -98,7 +98,7 @@ impl ServedBatch {
 
 impl std::fmt::Debug for Witnesses {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Witnesses").field("turn", &self.last_endpoint).finish_non_exhaustive()
+        formatter.debug_struct("Witnesses").field("turn", &self.last_chosen_endpoint_index).finish_non_exhaustive()
     }
 }
 
@@ -106,7 +106,12 @@ impl Witnesses {
     /// Creates a cross-checker for the client's nodes, without contacting them.
     #[must_use]
     pub fn new(client: &Client) -> Self {
-        Self { client: client.clone(), stream: None, last_endpoint: 0, excluded_until_by_endpoint: BTreeMap::new() }
+        Self {
+            client: client.clone(),
+            stream: None,
+            last_chosen_endpoint_index: 0,
+            excluded_until_by_endpoint: BTreeMap::new(),
+        }
     }
 
     /// Excludes an endpoint from cross-checking for ten seconds.
@@ -122,10 +127,12 @@ impl Witnesses {
         for _ in 0..self.client.endpoint_count() {
             let started = Instant::now();
             let open = self.stream.take().filter(|open| {
-                open.endpoint != source && open.next_batch == batch && open.total_wait < CROSS_CHECK_TOTAL_WAIT_MAX
+                open.endpoint_index != source
+                    && open.next_batch == batch
+                    && open.total_wait < CROSS_CHECK_TOTAL_WAIT_MAX
             });
             let Some(endpoint) =
-                open.as_ref().map(|open| open.endpoint).or_else(|| self.next_cross_check_endpoint(source))
+                open.as_ref().map(|open| open.endpoint_index).or_else(|| self.next_cross_check_endpoint(source))
             else {
                 break;
             };
@@ -140,7 +147,7 @@ impl Witnesses {
             match timeout_at(end, read).await.ok().flatten() {
                 Some((witness_record, records, total_wait)) if witness_record == *record => {
                     let (next_batch, total_wait) = (batch.saturating_add(1), total_wait + started.elapsed());
-                    self.stream = Some(CrossCheckStream { endpoint, next_batch, records, total_wait });
+                    self.stream = Some(CrossCheckStream { endpoint_index: endpoint, next_batch, records, total_wait });
                     return SecondOpinion::Same;
                 }
                 Some(_) => {
@@ -154,12 +161,13 @@ impl Witnesses {
     }
 
     fn next_cross_check_endpoint(&mut self, source: usize) -> Option<usize> {
-        let (count, now) = (self.client.shared.endpoints.len(), Instant::now());
+        let (count, now) = (self.client.inner.endpoint_indices.len(), Instant::now());
         let is_paused =
             |endpoint: &usize| self.excluded_until_by_endpoint.get(endpoint).is_some_and(|until| *until > now);
-        let mut endpoints = (1..=count).map(|step| (self.last_endpoint + step) % count);
-        self.last_endpoint = endpoints.find(|it| !self.client.is_same_node(*it, source) && !is_paused(it))?;
-        Some(self.last_endpoint)
+        let mut endpoints = (1..=count).map(|step| (self.last_chosen_endpoint_index + step) % count);
+        self.last_chosen_endpoint_index =
+            endpoints.find(|it| !self.client.is_same_node(*it, source) && !is_paused(it))?;
+        Some(self.last_chosen_endpoint_index)
     }
 }
 
@@ -176,7 +184,8 @@ impl Client {
             Some((endpoint, timeout_at(end, read).await.ok()??))
         };
         let mut versions = vec![ServedBatch { record: record.clone(), endpoints: vec![source] }];
-        for (endpoint, record) in join_all(self.other_nodes(source).map(query)).await.into_iter().flatten() {
+        for (endpoint, record) in join_all(self.endpoints_of_other_nodes(source).map(query)).await.into_iter().flatten()
+        {
             match versions.iter_mut().find(|version| version.record == record) {
                 Some(version) => version.endpoints.push(endpoint),
                 None => versions.push(ServedBatch { record, endpoints: vec![endpoint] }),
@@ -184,7 +193,7 @@ impl Client {
         }
         // Do not let fallback endpoints outvote the primary endpoints, because a single node may have supplied all the
         // fallback addresses.
-        let is_primary = |endpoint: &usize| *endpoint < self.shared.primary_count;
+        let is_primary = |endpoint: &usize| *endpoint < self.inner.primary_endpoint_count;
         if versions.iter().any(|version| version.endpoints.iter().filter(|it| is_primary(it)).count() > 1) {
             versions.iter_mut().for_each(|version| version.endpoints.retain(|it| is_primary(it) || *it == source));
             versions.retain(|version| !version.endpoints.is_empty());
@@ -204,29 +213,30 @@ impl Client {
         let end = Instant::now() + CROSS_CHECK_TIMEOUT;
         let query = |endpoint: usize| async move {
             let request = wire::GetHeadRequest { consistency: Some(Consistency::Linearizable.into()) };
-            let response = timeout_at(end, self.node_at(endpoint, end).await?.get_head(request)).await.ok()?.ok()?;
+            let response =
+                timeout_at(end, self.node_at_endpoint(endpoint, end).await?.get_head(request)).await.ok()?.ok()?;
             convert::decode_canonical("signed_head", &response.signed_head).ok()
         };
-        join_all(self.other_nodes(source).map(query)).await.into_iter().flatten().collect()
+        join_all(self.endpoints_of_other_nodes(source).map(query)).await.into_iter().flatten().collect()
     }
 
     /// Returns an endpoint's name for messages: its address, or its index if it has no address.
     pub(crate) fn name_of_endpoint(&self, endpoint: usize) -> String {
-        self.shared.endpoint_table.name(self.table_index(endpoint))
+        self.inner.endpoint_table.endpoint_name(self.endpoint_table_index(endpoint))
     }
 
     /// Whether two endpoints are the same node. An address that is listed twice counts as one node.
     fn is_same_node(&self, one: usize, other: usize) -> bool {
-        let address = |endpoint| self.shared.endpoint_table.nodes()[self.table_index(endpoint)].address();
+        let address = |endpoint| self.inner.endpoint_table.nodes()[self.endpoint_table_index(endpoint)].address();
         one == other || (address(one).is_some() && address(one) == address(other))
     }
 
-    fn other_nodes(&self, source: usize) -> impl Iterator<Item = usize> {
+    fn endpoints_of_other_nodes(&self, source: usize) -> impl Iterator<Item = usize> {
         let is_new = move |it: &usize| !(0..*it).chain([source]).any(|other| self.is_same_node(*it, other));
-        (0..self.shared.endpoints.len()).filter(is_new)
+        (0..self.inner.endpoint_indices.len()).filter(is_new)
     }
 
-    async fn node_at(&self, endpoint: usize, end: Instant) -> Option<Arc<dyn LedgerApi>> {
+    async fn node_at_endpoint(&self, endpoint: usize, end: Instant) -> Option<Arc<dyn LedgerApi>> {
         self.verified_node(endpoint, end).await.ok()
     }
 
@@ -238,7 +248,7 @@ impl Client {
         end: Instant,
     ) -> Option<BoxStream<'static, Result<BatchRecord, Problem>>> {
         let open_result =
-            self.node_at(endpoint, end).await?.watch_evidence(wire::WatchEvidenceRequest { from_batch }).await;
+            self.node_at_endpoint(endpoint, end).await?.watch_evidence(wire::WatchEvidenceRequest { from_batch }).await;
         Some(decode_records(open_result.ok()?, from_batch))
     }
 }

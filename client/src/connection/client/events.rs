@@ -20,10 +20,12 @@ use crate::connection::api::LedgerApi;
 type MessageStream<T> = BoxStream<'static, Result<T, Problem>>;
 type OpenStreamFuture<T> = BoxFuture<'static, Result<MessageStream<T>, Problem>>;
 /// A function that opens an event stream, paired with a function that extracts the head from each message.
-type EventCall<W> = (fn(&dyn LedgerApi, wire::WatchEventsRequest) -> OpenStreamFuture<W>, fn(&W) -> &Bytes);
+type EventStreamRpc<W> = (fn(&dyn LedgerApi, wire::WatchEventsRequest) -> OpenStreamFuture<W>, fn(&W) -> &Bytes);
 
-const WATCH_EVENTS: EventCall<wire::BatchEvents> = (|node, request| node.watch_events(request), |batch| &batch.head);
-const WATCH_CHANGES: EventCall<wire::BatchChanges> = (|node, request| node.watch_changes(request), |batch| &batch.head);
+const WATCH_EVENTS: EventStreamRpc<wire::BatchEvents> =
+    (|node, request| node.watch_events(request), |batch| &batch.head);
+const WATCH_CHANGES: EventStreamRpc<wire::BatchChanges> =
+    (|node, request| node.watch_changes(request), |batch| &batch.head);
 
 impl Client {
     /// Streams the events that involve `parties`, or all visible events if `parties` is empty. Batches are numbered
@@ -60,14 +62,15 @@ impl Client {
     /// reference. Nodes of release 0.4.0 omit these additional events.
     #[doc(hidden)]
     #[compiled_once]
-    pub async fn events_with_inferred(
+    pub async fn watch_declared_and_inferred_events(
         &self,
         from_batch: u64,
         parties: &[Party],
     ) -> Result<MessageStream<BatchEvents>, Problem> {
         let settlements = |BatchChanges { head, mut events }| {
             events.retain(|it| {
-                matches!(it.source, EventSource::Declared | EventSource::Inferred) || !it.event.references.is_empty()
+                matches!(it.source, EventSource::DeclaredByTransaction | EventSource::InferredFromBalances)
+                    || !it.event.references.is_empty()
             });
             BatchEvents { head, events: events.into_iter().map(|it| it.event).collect() }
         };
@@ -93,7 +96,7 @@ impl Client {
 
     async fn watch_events<W: Send + 'static, T: for<'a> TryFrom<&'a W, Error = ConversionFault>>(
         &self,
-        call: EventCall<W>,
+        call: EventStreamRpc<W>,
         from_batch: u64,
         parties: &[Party],
         with_unattributed: bool,
@@ -104,7 +107,7 @@ impl Client {
             async move { client.open_events(call, from_batch, &parties, with_unattributed).await }.boxed()
         };
         let stream = self.reopen_on_credential_expiry(open(self.clone(), from_batch).await?, open);
-        let (cache, (_, head_of)) = (Arc::clone(&self.shared.cluster), call);
+        let (cache, (_, head_of)) = (Arc::clone(&self.inner.cluster_cache), call);
         let convert = move |message: W| {
             cache.observe_epoch(&convert::decode_canonical("head", head_of(&message))?);
             T::try_from(&message)
@@ -114,7 +117,7 @@ impl Client {
 
     async fn open_events<W: Send + 'static>(
         &self,
-        (watch, head_of): EventCall<W>,
+        (watch, head_of): EventStreamRpc<W>,
         from_batch: u64,
         parties: &[Party],
         with_unattributed: bool,
@@ -162,7 +165,7 @@ impl Client {
             }
         };
         let (position, found) =
-            self.call_with_endpoint(self.deadline(), attempt).await.map_err(|(problem, _)| problem)?;
+            self.call_with_failover(self.new_call_deadline(), attempt).await.map_err(|(problem, _)| problem)?;
         Ok(found.inspect(|(_, head)| self.observe_head(position, head)))
     }
 

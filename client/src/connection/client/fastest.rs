@@ -24,7 +24,7 @@ const NEARBY_ROUND_TRIP_MAX: Duration = Duration::from_millis(15);
 /// An endpoint that was found to commit faster than the endpoint in use.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FasterEndpoint {
-    pub(crate) position: usize,
+    pub(crate) endpoint_cursor: usize,
     /// Whether the switch is from a nearby follower to the leader, and so saves only one short network hop.
     pub(crate) is_switch_to_nearby_leader: bool,
 }
@@ -34,14 +34,14 @@ pub(crate) struct FasterEndpoint {
 pub(super) struct BackgroundSearch {
     started_at: Option<Instant>,
     /// The positions of the current endpoint and of the faster endpoint to switch to.
-    pending_switch: Option<(usize, usize)>,
+    pending_endpoint_switch: Option<(usize, usize)>,
 }
 
 impl Client {
     /// Whether to search for an endpoint that is faster than `from`. Under heavy load, the client stays with a nearby
     /// endpoint, which spreads the load across the nodes.
     pub(crate) fn should_seek_faster_endpoint(&self, from: usize, is_light_load: bool) -> bool {
-        self.shared.prefers_leader
+        self.inner.prefers_leader
             && self.endpoint_count() > 1
             && (is_light_load || self.round_trip_time(from) > NEARBY_ROUND_TRIP_MAX)
     }
@@ -54,14 +54,18 @@ impl Client {
             return None;
         }
         let is_near = |position| self.round_trip_time(position) <= NEARBY_ROUND_TRIP_MAX;
-        let mut endpoint_probes: FuturesUnordered<_> =
-            (1..self.shared.endpoints.len()).map(|step| self.fetch_cluster_info(from.wrapping_add(step))).collect();
+        let mut endpoint_probes: FuturesUnordered<_> = (1..self.inner.endpoint_indices.len())
+            .map(|step| self.fetch_cluster_info(from.wrapping_add(step)))
+            .collect();
         let mut nearest = from;
         while let Some(response) = endpoint_probes.next().await {
             let Some((position, candidate_info)) = response else { continue };
             if candidate_info.node == current_info.leader {
                 if is_near(position) || !is_near(nearest) {
-                    return Some(FasterEndpoint { position, is_switch_to_nearby_leader: is_near(from) });
+                    return Some(FasterEndpoint {
+                        endpoint_cursor: position,
+                        is_switch_to_nearby_leader: is_near(from),
+                    });
                 }
                 break;
             }
@@ -71,13 +75,13 @@ impl Client {
                 nearest = position;
             }
         }
-        (nearest != from).then_some(FasterEndpoint { position: nearest, is_switch_to_nearby_leader: false })
+        (nearest != from).then_some(FasterEndpoint { endpoint_cursor: nearest, is_switch_to_nearby_leader: false })
     }
 
     /// Switches to the faster endpoint, if the background search found one. Call this only just before a submission;
     /// otherwise, local reads on the new node could miss the previous submission.
     pub(super) fn switch_to_faster_endpoint(&self) {
-        let found = self.background_search().pending_switch.take();
+        let found = self.background_search().pending_endpoint_switch.take();
         if let Some((from, to)) = found {
             self.switch_endpoint(from, to);
         }
@@ -86,7 +90,7 @@ impl Client {
     /// Starts a background search for a faster endpoint, at most once per `SEARCH_INTERVAL`. Called after each
     /// non-streamed submission.
     pub(super) fn search_in_background(&self) {
-        let (from, mut search) = (self.current_endpoint_position(), self.background_search());
+        let (from, mut search) = (self.endpoint_cursor(), self.background_search());
         if self.should_seek_faster_endpoint(from, false)
             && search.started_at.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL)
         {
@@ -94,30 +98,30 @@ impl Client {
             let client = self.clone();
             drop(seams::tasks::spawn(async move {
                 let found = client.find_faster_endpoint(from, false).await;
-                client.background_search().pending_switch = found.map(|faster| (from, faster.position));
+                client.background_search().pending_endpoint_switch = found.map(|faster| (from, faster.endpoint_cursor));
             }));
         }
     }
 
-    /// Sends all further calls to the endpoint at `position`, so that local reads see the transactions submitted
+    /// Sends all further calls to the endpoint at `endpoint_cursor`, so that local reads see the transactions submitted
     /// through that endpoint.
-    pub(crate) fn use_endpoint(&self, position: usize) {
-        self.shared.current_endpoint.store(position, Ordering::Relaxed);
+    pub(crate) fn use_endpoint(&self, endpoint_cursor: usize) {
+        self.inner.endpoint_cursor.store(endpoint_cursor, Ordering::Relaxed);
     }
 
     async fn fetch_cluster_info(&self, position: usize) -> Option<(usize, wire::ClusterInfo)> {
         let end = Instant::now() + PROBE_TIMEOUT;
         let (node, started_at) = (self.verified_node(position, end).await.ok()?, Instant::now());
         let info = timeout_at(end, node.get_cluster(wire::GetClusterRequest {})).await.ok()?.ok()?;
-        self.shared.endpoint_table.round_trip(self.table_index(position)).record(started_at.elapsed());
+        self.inner.endpoint_table.round_trip(self.endpoint_table_index(position)).record(started_at.elapsed());
         Some((position, info))
     }
 
     fn round_trip_time(&self, position: usize) -> Duration {
-        self.shared.endpoint_table.round_trip(self.table_index(position)).get().unwrap_or_default()
+        self.inner.endpoint_table.round_trip(self.endpoint_table_index(position)).get().unwrap_or_default()
     }
 
     fn background_search(&self) -> MutexGuard<'_, BackgroundSearch> {
-        self.shared.endpoint_search.lock()
+        self.inner.endpoint_search.lock()
     }
 }

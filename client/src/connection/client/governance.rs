@@ -40,7 +40,7 @@ impl Client {
             if next > status.changes {
                 return Ok((status, changes));
             }
-            if is_empty || changes.len() > CHANGES_MAX {
+            if is_empty || changes.len() > FETCHED_CHANGES_MAX {
                 return Err(Problem::new(ProblemKind::DoubtfulAnswer, "the node's list of signed changes has no end"));
             }
         }
@@ -76,4 +76,4 @@ impl Client {
 
 /// The maximum number of signed changes that one call collects, enough for ten a day for decades. A Byzantine node
 /// could otherwise send an endless list.
-const CHANGES_MAX: usize = 100_000;
+const FETCHED_CHANGES_MAX: usize = 100_000;

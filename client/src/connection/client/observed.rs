@@ -34,7 +34,7 @@ use crate::transaction::outcome::Outcome;
 
 /// The number of recently signed ledger heads that the client retains, so that it can recognise when the ledger rejects
 /// one of them. Older heads need no check, because the client has since submitted newer heads.
-const CHOSEN_HEADS_MAX: usize = 1_024;
+const RECENTLY_SIGNED_HEADS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(super) struct ObservedHeads {
@@ -47,18 +47,18 @@ pub(super) struct ObservedHeads {
 struct HeadObservation {
     head: SeenHead,
     /// The endpoint that reported the head, as an index into the endpoint table.
-    source: usize,
+    source_endpoint_index: usize,
     observed_at: Instant,
 }
 
 #[derive(Debug, Default)]
 struct HeadState {
-    latest: Option<HeadObservation>,
+    latest_head: Option<HeadObservation>,
     /// The smallest log size that includes every transaction whose outcome the client has received.
-    acknowledged_size: Sequence,
+    acknowledged_log_size: Sequence,
     /// The ledger heads that this client recently included in its transactions. Heads supplied by the application or a
     /// counterparty are not listed.
-    chosen_heads: VecDeque<HeadObservation>,
+    recently_signed_heads: VecDeque<HeadObservation>,
     /// The newest ledger head that was included in a committed transaction. The ledger has verified this head, so a
     /// single node cannot have forged it.
     confirmed_head: Option<SeenHead>,
@@ -83,36 +83,38 @@ impl ObservedHeads {
 
 impl HeadState {
     fn observe(&mut self, head: SeenHead, source: usize) {
-        if self.distrusted_source() == Some(source) || self.latest.is_some_and(|latest| latest.head.size > head.size) {
+        if self.distrusted_endpoint_index() == Some(source)
+            || self.latest_head.is_some_and(|latest| latest.head.size > head.size)
+        {
             return;
         }
-        if self.latest.is_some_and(|latest| latest.head.size == head.size && latest.head != head) {
-            self.require_check();
+        if self.latest_head.is_some_and(|latest| latest.head.size == head.size && latest.head != head) {
+            self.mark_latest_head_unchecked();
         }
-        self.latest = Some(HeadObservation { head, source, observed_at: Instant::now() });
+        self.latest_head = Some(HeadObservation { head, source_endpoint_index: source, observed_at: Instant::now() });
     }
 
-    fn distrusted_source(&self) -> Option<usize> {
+    fn distrusted_endpoint_index(&self) -> Option<usize> {
         self.distrusted_endpoint.filter(|(_, until)| Instant::now() < *until).map(|(source, _)| source)
     }
 
-    fn require_check(&mut self) {
-        self.unchecked_head = self.unchecked_head.or(self.latest);
+    fn mark_latest_head_unchecked(&mut self) {
+        self.unchecked_head = self.unchecked_head.or(self.latest_head);
     }
 
-    const fn needs_check(&self) -> bool {
+    const fn has_head_to_verify(&self) -> bool {
         self.rejected_head.is_some() || self.unchecked_head.is_some()
     }
 
     /// Selects the latest observed head for signing, and records the choice. Returns `None` if the head's log size is
     /// below `size_min`, or if a check against the nodes is pending.
-    fn choose_head(&mut self, size_min: Sequence) -> Option<SeenHead> {
-        let latest = self.latest.filter(|latest| latest.head.size >= size_min && !self.needs_check())?;
-        if self.chosen_heads.back().is_none_or(|last| last.head != latest.head) {
-            if self.chosen_heads.len() == CHOSEN_HEADS_MAX {
-                self.chosen_heads.pop_front();
+    fn choose_head_to_sign(&mut self, size_min: Sequence) -> Option<SeenHead> {
+        let latest = self.latest_head.filter(|latest| latest.head.size >= size_min && !self.has_head_to_verify())?;
+        if self.recently_signed_heads.back().is_none_or(|last| last.head != latest.head) {
+            if self.recently_signed_heads.len() == RECENTLY_SIGNED_HEADS_MAX {
+                self.recently_signed_heads.pop_front();
             }
-            self.chosen_heads.push_back(latest);
+            self.recently_signed_heads.push_back(latest);
         }
         Some(latest.head)
     }
@@ -121,17 +123,17 @@ impl HeadState {
 impl Client {
     /// Returns the observed ledger head to include in a new transaction, or `None` if `sign_observed_head` is disabled.
     pub(crate) async fn head_to_sign(&self, limits: &Limits) -> Result<Option<SeenHead>, Problem> {
-        let Some(heads) = &self.shared.observed_heads else { return Ok(None) };
+        let Some(heads) = &self.inner.observed_heads else { return Ok(None) };
         let (size_min, failures) = {
             let mut state = heads.lock();
             // Recheck a head that is so old that it could be pruned before the transaction expires. Nodes retain
             // history for at least `validity_ms_max`, and a transaction is valid for up to half of that time.
             let age_max = Duration::from_millis(limits.validity_ms_max / 2);
-            if state.latest.is_some_and(|latest| latest.observed_at.elapsed() > age_max) {
-                state.require_check();
+            if state.latest_head.is_some_and(|latest| latest.observed_at.elapsed() > age_max) {
+                state.mark_latest_head_unchecked();
             }
-            let size_min = state.acknowledged_size;
-            if let Some(head) = state.choose_head(size_min) {
+            let size_min = state.acknowledged_log_size;
+            if let Some(head) = state.choose_head_to_sign(size_min) {
                 return Ok(Some(head));
             }
             (size_min, state.failed_check_count)
@@ -141,7 +143,7 @@ impl Client {
 
     #[compiled_once]
     async fn await_head(&self, heads: &ObservedHeads, size_min: Sequence, failures: u64) -> Result<SeenHead, Problem> {
-        let deadline = self.deadline();
+        let deadline = self.new_call_deadline();
         let _querying = heads.query_lock.lock().await;
         let mut is_first_query = true;
         loop {
@@ -150,10 +152,10 @@ impl Client {
                 if let Some(problem) = state.last_failure.as_ref().filter(|_| state.failed_check_count > failures) {
                     return Err(problem.clone());
                 }
-                if let Some(head) = state.choose_head(size_min) {
+                if let Some(head) = state.choose_head_to_sign(size_min) {
                     return Ok(head);
                 }
-                (state.needs_check(), state.acknowledged_size)
+                (state.has_head_to_verify(), state.acknowledged_log_size)
             };
             if std::mem::take(&mut is_first_query) && !needs_check {
                 // Request a head explicitly, because the client is new or its node sends no heads with outcomes. If
@@ -161,7 +163,7 @@ impl Client {
                 let has_no_outcomes = acknowledged_size == Sequence::default();
                 let consistency =
                     if has_no_outcomes { Consistency::Linearizable } else { Consistency::AtLeast(acknowledged_size) };
-                drop(timeout(self.response_wait_max(), self.head(consistency)).await);
+                drop(timeout(self.node_response_timeout(), self.head(consistency)).await);
             } else if let Err(problem) = self.check_heads(heads, deadline).await {
                 let mut state = heads.lock();
                 state.failed_check_count += 1;
@@ -172,34 +174,38 @@ impl Client {
 
     /// Records a head that the endpoint at `position` reported, as a candidate for signing into transactions.
     pub(super) fn observe_head(&self, position: usize, head: &Head) {
-        if let Some(heads) = &self.shared.observed_heads {
-            heads.lock().observe(SeenHead { size: head.size, log_root: head.log_root }, self.table_index(position));
+        if let Some(heads) = &self.inner.observed_heads {
+            heads
+                .lock()
+                .observe(SeenHead { size: head.size, log_root: head.log_root }, self.endpoint_table_index(position));
         }
     }
 
     /// Records the encoded head from a node's response to a submission. A missing or malformed head is ignored, because
     /// the client can request a head later.
     pub(crate) fn observe_response_head(&self, position: usize, bytes: &[u8]) {
-        if let Some(heads) = &self.shared.observed_heads
+        if let Some(heads) = &self.inner.observed_heads
             && let Ok(head) = borsh::from_slice(bytes)
         {
-            heads.lock().observe(head, self.table_index(position));
+            heads.lock().observe(head, self.endpoint_table_index(position));
         }
     }
 
     /// Records the outcome of an encoded transaction. Must be called before the application can see the outcome.
     pub(crate) fn observe_outcome(&self, transaction: &[u8], outcome: &Outcome) {
-        let Some(heads) = &self.shared.observed_heads else { return };
+        let Some(heads) = &self.inner.observed_heads else { return };
         let (Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. }) = outcome else {
             return;
         };
         let signed = decode_seen_head(transaction);
         let mut state = heads.lock();
-        state.acknowledged_size = state.acknowledged_size.max(Sequence::new(record.sequence.get().saturating_add(1)));
+        state.acknowledged_log_size =
+            state.acknowledged_log_size.max(Sequence::new(record.sequence.get().saturating_add(1)));
         if outcome.is_committed() {
             state.confirmed_head = signed.into_iter().chain(state.confirmed_head).max_by_key(|head| head.size);
         } else if outcome.is_rejected_for_unknown_head() && state.rejected_head.is_none() {
-            state.rejected_head = state.chosen_heads.iter().rev().find(|chosen| Some(chosen.head) == signed).copied();
+            state.rejected_head =
+                state.recently_signed_heads.iter().rev().find(|chosen| Some(chosen.head) == signed).copied();
         }
     }
 
@@ -207,10 +213,10 @@ impl Client {
     /// backup while the client is disconnected, and accepting a newer head unchecked would hide that restore.
     pub(super) fn observe_failure(&self, problem: &Problem) {
         use ProblemKind::{OutcomeUnknown, ShuttingDown, Unreachable};
-        if let Some(heads) = &self.shared.observed_heads
+        if let Some(heads) = &self.inner.observed_heads
             && matches!(problem.kind, Unreachable | ShuttingDown | OutcomeUnknown)
         {
-            heads.lock().require_check();
+            heads.lock().mark_latest_head_unchecked();
         }
     }
 
@@ -224,7 +230,7 @@ impl Client {
         F: Future<Output = Result<T, Problem>>,
     {
         let (position, response) =
-            self.call_with_endpoint(self.deadline(), attempt).await.map_err(|(problem, _)| problem)?;
+            self.call_with_failover(self.new_call_deadline(), attempt).await.map_err(|(problem, _)| problem)?;
         self.observe_head(position, head_of(&response));
         Ok(response)
     }
@@ -236,7 +242,7 @@ impl Client {
         messages: BoxStream<'static, Result<T, Problem>>,
         head_of: fn(&T) -> &Bytes,
     ) -> BoxStream<'static, Result<T, Problem>> {
-        if self.shared.observed_heads.is_none() {
+        if self.inner.observed_heads.is_none() {
             return messages;
         }
         let client = self.clone();

@@ -30,7 +30,7 @@ use crate::transaction::prepared::SignedTransaction;
 /// The maximum number of parties in one policy request.
 const PARTIES_PER_REQUEST_MAX: usize = 256;
 /// The maximum number of policy changes that one call collects. A faulty node could otherwise send an endless list.
-const CHANGES_MAX: usize = 100_000;
+const FETCHED_POLICY_CHANGES_MAX: usize = 100_000;
 /// How often the client rereads the signing policies of open accounts, to detect that a key recovery has started.
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a client advances log time while it waits for a key recovery's delay to elapse. The interval is well below
@@ -47,8 +47,8 @@ struct KnownPolicies {
     policy_signer_parties: BTreeSet<Party>,
     /// The parties whose policies are polled for pending key recoveries. Each value is the last policy revision for
     /// which a warning was logged.
-    watched_parties: BTreeMap<Party, u64>,
-    /// The client that the background task uses to poll the policies of `watched_parties`.
+    last_warned_revision_by_watched_party: BTreeMap<Party, u64>,
+    /// The client that the background task uses to poll the policies of `last_warned_revision_by_watched_party`.
     polling_client: Weak<ClientInner>,
 }
 
@@ -62,7 +62,7 @@ impl PolicyCache {
     }
 
     pub(super) fn stop_watching(&self, party: &Party) {
-        self.lock().watched_parties.remove(party);
+        self.lock().last_warned_revision_by_watched_party.remove(party);
     }
 
     fn insert_if_newer(&self, status: &PolicyStatus) {
@@ -77,7 +77,8 @@ impl PolicyCache {
 
 impl KnownPolicies {
     fn warn_about_recovery(&mut self, party: &Party) {
-        if let (Some(state), Some(logged)) = (self.newest_by_party.get(party), self.watched_parties.get_mut(party))
+        if let (Some(state), Some(logged)) =
+            (self.newest_by_party.get(party), self.last_warned_revision_by_watched_party.get_mut(party))
             && let Some(pending) = &state.pending
             && std::mem::replace(logged, state.revision) < state.revision
         {
@@ -118,7 +119,7 @@ impl Client {
                 page = self.fetch_policy_page(parties, Consistency::Linearizable).await?;
             }
             check_no_policy_rollback(&page, &pinned_policies)?;
-            page.iter().for_each(|status| self.shared.policies.insert_if_newer(status));
+            page.iter().for_each(|status| self.inner.policies.insert_if_newer(status));
             statuses.append(&mut page);
         }
         Ok(statuses)
@@ -137,7 +138,7 @@ impl Client {
             let is_supported = response.is_ok();
             let (states, head, elapsed_ms) = match response {
                 Ok(response) => (response.states, decode::<Head>("head", &response.head)?, response.recovery_clock_ms),
-                Err(problem) if problem.kind == ProblemKind::Unsupported && self.shared.policies.is_empty() => {
+                Err(problem) if problem.kind == ProblemKind::Unsupported && self.inner.policies.is_empty() => {
                     let response = node.get_head(wire::GetHeadRequest { consistency }).await?;
                     (
                         vec![Bytes::new(); parties.len()],
@@ -195,7 +196,7 @@ impl Client {
                 Err(problem) if problem.kind == ProblemKind::Unsupported && records.is_empty() => return Ok(records),
                 page => page?,
             };
-            let mut is_valid = !page.more || (!page.records.is_empty() && records.len() < CHANGES_MAX);
+            let mut is_valid = !page.more || (!page.records.is_empty() && records.len() < FETCHED_POLICY_CHANGES_MAX);
             for bytes in &page.records {
                 let record: PolicyRecord = decode("records", bytes)?;
                 after_revision += 1;
@@ -260,11 +261,11 @@ impl Client {
     #[doc(hidden)]
     #[compiled_once]
     pub async fn relay_policy_change(&self, signed: &SignedPolicyChange) -> Result<ChangeOutcome, Problem> {
-        let (party, deadline) = (&signed.change.party, self.deadline());
+        let (party, deadline) = (&signed.change.party, self.new_call_deadline());
         let (mut has_advanced_time, mut attempts, mut rebuilds) = (false, 0, RebuildCounter::default());
         loop {
             let status = self.policy(party, Consistency::Linearizable).await?;
-            match status.check_at(signed, status.recovery_clock) {
+            match status.validate_change_at(signed, status.recovery_clock) {
                 Ok(()) => {}
                 Err(ChangeRefusal::TooEarly { .. }) if !has_advanced_time => {
                     self.advance_log_time().await?;
@@ -354,16 +355,16 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn known_policy(&self, party: &Party) -> Option<Arc<PolicyState>> {
-        self.shared.policies.lock().newest_by_party.get(party).cloned()
+        self.inner.policies.lock().newest_by_party.get(party).cloned()
     }
 
     pub(crate) fn register_policy_signer(&self, party: Party) {
-        self.shared.policies.lock().policy_signer_parties.insert(party);
+        self.inner.policies.lock().policy_signer_parties.insert(party);
     }
 
     /// Rereads a party's policy if the party has a policy signer or a known policy.
     pub(crate) async fn refresh_policy(&self, party: &Party) -> Result<(), Problem> {
-        let is_followed = self.shared.policies.lock().policy_signer_parties.contains(party);
+        let is_followed = self.inner.policies.lock().policy_signer_parties.contains(party);
         if is_followed || self.known_policy(party).is_some() {
             self.policy(party, Consistency::Linearizable).await?;
         }
@@ -373,14 +374,14 @@ impl Client {
     /// Starts polling a party's signing policy, and logs a warning for each pending key recovery for as long as the
     /// client exists. Does nothing unless the party has a [`crate::PolicySigner`].
     pub(super) fn watch_policy(&self, party: Party) {
-        let mut known_policies = self.shared.policies.lock();
+        let mut known_policies = self.inner.policies.lock();
         if !known_policies.policy_signer_parties.contains(&party) {
             return;
         }
-        known_policies.watched_parties.entry(party).or_default();
+        known_policies.last_warned_revision_by_watched_party.entry(party).or_default();
         known_policies.warn_about_recovery(&party);
         if known_policies.polling_client.strong_count() == 0 && Handle::try_current().is_ok() {
-            known_policies.polling_client = Arc::downgrade(&self.shared);
+            known_policies.polling_client = Arc::downgrade(&self.inner);
             drop(seams::tasks::spawn(poll_watched_policies(Weak::clone(&known_policies.polling_client))));
         }
     }
@@ -390,8 +391,9 @@ async fn poll_watched_policies(client: Weak<ClientInner>) {
     loop {
         sleep(WATCH_INTERVAL).await;
         let Some(shared) = client.upgrade() else { return };
-        let parties: Vec<Party> = shared.policies.lock().watched_parties.keys().copied().collect();
-        if let Err(problem) = (Client { shared, credential_parties: None, archive: None })
+        let parties: Vec<Party> =
+            shared.policies.lock().last_warned_revision_by_watched_party.keys().copied().collect();
+        if let Err(problem) = (Client { inner: shared, read_credential_parties: None, archive: None })
             .policies(&parties, Consistency::Linearizable)
             .await
         {

@@ -38,15 +38,15 @@ impl Client {
     /// with any data that you read, because another incarnation may have a different history.
     #[must_use]
     pub fn ledger_in_use(&self) -> Option<Addressee> {
-        self.shared.endpoint_table.ledger()
+        self.inner.endpoint_table.ledger_in_use()
     }
 
     /// Returns the status of each endpoint, in endpoint order. Takes at most one second.
     #[compiled_once]
     pub async fn probe_nodes(&self) -> Vec<Result<NodeProbe, Problem>> {
         let timed_out = || Err(Problem::new(ProblemKind::Timeout, "the node did not respond within a second"));
-        let endpoint_table = &*self.shared.endpoint_table;
-        let nodes = &endpoint_table.nodes()[self.shared.endpoints.clone()];
+        let endpoint_table = &*self.inner.endpoint_table;
+        let nodes = &endpoint_table.nodes()[self.inner.endpoint_indices.clone()];
         let probes = nodes.iter().map(|node| timeout(PROBE_TIMEOUT, probe(endpoint_table, &**node)));
         join_all(probes).await.into_iter().map(|probe| probe.unwrap_or_else(|_elapsed| timed_out())).collect()
     }
@@ -55,8 +55,8 @@ impl Client {
     #[doc(hidden)]
     #[compiled_once]
     pub async fn node_overviews(&self) -> Vec<wire::NodeOverview> {
-        let table = &*self.shared.endpoint_table;
-        let calls = table.nodes()[self.shared.endpoints.clone()]
+        let table = &*self.inner.endpoint_table;
+        let calls = table.nodes()[self.inner.endpoint_indices.clone()]
             .iter()
             .map(|node| timeout(PROBE_TIMEOUT, node.get_overview(wire::GetClusterRequest {})));
         let responses = join_all(calls).await.into_iter().flatten().flatten();
@@ -74,8 +74,8 @@ impl Client {
     /// another ledger.
     #[compiled_once]
     pub async fn survey(&self) -> Result<Vec<Result<Addressee, Problem>>, Problem> {
-        let mut endpoint_results = self.shared.endpoint_table.verify_all_endpoints().await?;
-        let client_endpoints = endpoint_results.drain(self.shared.endpoints.clone());
+        let mut endpoint_results = self.inner.endpoint_table.verify_all_endpoints().await?;
+        let client_endpoints = endpoint_results.drain(self.inner.endpoint_indices.clone());
         let found: Vec<_> = client_endpoints.map(|admission| admission.map(|(ledger, _)| ledger)).collect();
         let unreachable_errors =
             found.iter().filter_map(|it| it.as_ref().err()).filter(|it| it.kind == ProblemKind::Unreachable);

@@ -36,11 +36,11 @@ impl Client {
     /// If no node responds before the client's deadline.
     #[compiled_once]
     pub async fn evidence(&self, from_batch: u64) -> Result<BoxStream<'static, Result<BatchRecord, Problem>>, Problem> {
-        self.evidence_and_source(from_batch).await.map(|(_, records)| records)
+        self.stream_evidence_with_endpoint_index(from_batch).await.map(|(_, records)| records)
     }
 
     /// Like [`Self::evidence`], but also returns the index of the endpoint that serves the stream.
-    pub(crate) async fn evidence_and_source(
+    pub(crate) async fn stream_evidence_with_endpoint_index(
         &self,
         from_batch: u64,
     ) -> Result<(usize, BoxStream<'static, Result<BatchRecord, Problem>>), Problem> {
@@ -48,7 +48,7 @@ impl Client {
             node.watch_evidence(wire::WatchEvidenceRequest { from_batch }).await
         };
         let (position, stream) = self.open_stream(attempt).await?;
-        Ok((position % self.shared.endpoints.len(), decode_records(stream, from_batch)))
+        Ok((position % self.inner.endpoint_indices.len(), decode_records(stream, from_batch)))
     }
 
     /// Submits an attestation for inclusion in the log.
@@ -136,7 +136,7 @@ impl Client {
     /// If no node responds before the client's deadline.
     #[doc(hidden)]
     #[compiled_once]
-    pub async fn coverage(&self, consistency: Consistency) -> Result<ProofCoverage, Problem> {
+    pub async fn proof_coverage(&self, consistency: Consistency) -> Result<ProofCoverage, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::GetProofStatusRequest { consistency: Some(consistency.into()) };
             ProofCoverage::try_from(&empty_if_unsupported(node.get_coverage(request).await)?)

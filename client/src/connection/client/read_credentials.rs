@@ -38,7 +38,7 @@ type MessageStream<T> = BoxStream<'static, Result<T, Problem>>;
 pub(super) struct ReadCredentials {
     /// Whether a node has reported that the ledger is private. A private ledger never becomes open again.
     is_private: AtomicBool,
-    separates_counterparties: AtomicBool,
+    batches_per_counterparty: AtomicBool,
     conceals_balances: AtomicBool,
     /// Whether the signing policies must be reread. Set when a node refuses a read credential, because a policy change
     /// may have revoked it.
@@ -122,7 +122,7 @@ impl Client {
         let is_retired = self
             .known_policy(&party)
             .is_some_and(|state| !keys.is_empty() && !keys.iter().any(|key| state.policy.may_read(&key.public_key())));
-        let mut parties = self.shared.credentials.lock();
+        let mut parties = self.inner.credentials.lock();
         let source = parties.entry(party).or_default();
         // Do not replace a signer with one whose keys are retired, because that would break the reads of the party's
         // other accounts.
@@ -133,9 +133,9 @@ impl Client {
 
     /// Discards a party's signer and read credential.
     #[doc(hidden)]
-    pub fn stop_reading_for(&self, party: &Party) {
-        self.shared.credentials.lock().remove(party);
-        self.shared.policies.stop_watching(party);
+    pub fn remove_read_credentials(&self, party: &Party) {
+        self.inner.credentials.lock().remove(party);
+        self.inner.policies.stop_watching(party);
     }
 
     /// Returns whether a node has reported the party as blocked after a restore from backup. The result stays true
@@ -143,7 +143,7 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn is_known_blocked(&self, party: &Party) -> bool {
-        self.shared.credentials.lock().get(party).is_some_and(|source| source.blocked_at.is_some())
+        self.inner.credentials.lock().get(party).is_some_and(|source| source.blocked_at.is_some())
     }
 
     /// Retries a read for a party that was blocked after a restore. Returns `true` if the party was blocked and the
@@ -154,7 +154,7 @@ impl Client {
         if !self.is_known_blocked(party) || self.holdings(party, None, 1, Consistency::Local).await.is_err() {
             return false;
         }
-        self.shared.credentials.lock().get_mut(party).and_then(|source| source.blocked_at.take()).is_some()
+        self.inner.credentials.lock().get_mut(party).and_then(|source| source.blocked_at.take()).is_some()
     }
 
     /// Adds an externally signed read credential, which lets the client read the party's data until it expires. If the
@@ -178,7 +178,7 @@ impl Client {
         }
         let rank = |credential: &ReadCredential| (policy_version(credential), credential.content.valid_until);
         let now = self.now();
-        let mut parties = self.shared.credentials.lock();
+        let mut parties = self.inner.credentials.lock();
         let existing = &mut parties.entry(credential.content.party).or_default().credential;
         if existing
             .is_none_or(|existing| rank(&existing) < rank(&credential) || !self.is_credential_usable(&existing, now))
@@ -214,7 +214,7 @@ impl Client {
     /// no valid credential, so it never mistakes a hidden transaction of these parties for a missing one.
     #[must_use]
     pub fn reading_as(&self, parties: impl IntoIterator<Item = Party>) -> Self {
-        Self { credential_parties: Some(parties.into_iter().collect()), ..self.clone() }
+        Self { read_credential_parties: Some(parties.into_iter().collect()), ..self.clone() }
     }
 
     /// Returns whether the ledger is private. Queries a node unless the ledger is already known to be private.
@@ -225,7 +225,7 @@ impl Client {
     pub async fn is_private(&self) -> Result<bool, Problem> {
         if !self.is_known_private() {
             match self.governance(Consistency::Linearizable).await {
-                Ok(status) if status.settings.is_private => self.shared.credentials.mark_private(),
+                Ok(status) if status.settings.is_private => self.inner.credentials.mark_private(),
                 Err(problem) if problem.kind != ProblemKind::Unsupported => return Err(problem),
                 Ok(_) | Err(_) => {}
             }
@@ -237,7 +237,7 @@ impl Client {
     /// within ten seconds.
     #[must_use]
     pub fn is_known_private(&self) -> bool {
-        self.shared.credentials.is_private.load(Ordering::Relaxed)
+        self.inner.credentials.is_private.load(Ordering::Relaxed)
     }
 
     /// Whether the client can read the party's data: it has the party's signer or a valid read credential, or the
@@ -251,20 +251,20 @@ impl Client {
                 || source.credential.is_some_and(|credential| self.is_credential_usable(&credential, self.now()))
         };
         !self.is_known_private()
-            || self.shared.credentials.lock().get(party).is_some_and(|it| !it.is_recently_blocked() && is_ready(it))
+            || self.inner.credentials.lock().get(party).is_some_and(|it| !it.is_recently_blocked() && is_ready(it))
     }
 
     /// Makes this client's strategies combine settlements in one transaction only if they involve the same parties, as
     /// on a private ledger. The proof of a settlement then reveals no settlement of a third party.
     pub fn separate_counterparties(&self) {
-        self.shared.credentials.separates_counterparties.store(true, Ordering::Relaxed);
+        self.inner.credentials.batches_per_counterparty.store(true, Ordering::Relaxed);
     }
 
     /// Whether strategies use separate transactions for different counterparties, either on request or because a node
     /// has reported that the ledger is private.
     #[must_use]
     pub fn separates_counterparties(&self) -> bool {
-        (self.is_known_private() || self.shared.credentials.separates_counterparties.load(Ordering::Relaxed))
+        (self.is_known_private() || self.inner.credentials.batches_per_counterparty.load(Ordering::Relaxed))
             && !injected_bugs::is_injected(injected_bugs::InjectedBug::CounterpartiesMixed)
     }
 
@@ -272,11 +272,11 @@ impl Client {
     /// counterparties](Self::separates_counterparties), they pay from a position of exactly the amount due. Each
     /// payment first waits for an extra transaction that creates this position.
     pub fn conceal_balances(&self) {
-        self.shared.credentials.conceals_balances.store(true, Ordering::Relaxed);
+        self.inner.credentials.conceals_balances.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn conceals_balances(&self) -> bool {
-        self.shared.credentials.conceals_balances.load(Ordering::Relaxed)
+        self.inner.credentials.conceals_balances.load(Ordering::Relaxed)
             && self.separates_counterparties()
             && !injected_bugs::is_injected(injected_bugs::InjectedBug::BalanceRevealedToCounterparty)
     }
@@ -306,24 +306,24 @@ impl Client {
         if !self.is_known_private() {
             return Ok(Vec::new());
         }
-        let mut parties: Vec<Party> = match (readers, &self.credential_parties) {
+        let mut parties: Vec<Party> = match (readers, &self.read_credential_parties) {
             (CredentialSelection::Listed(named @ [_, ..]), _) => named.to_vec(),
             (_, Some(chosen)) => chosen.to_vec(),
             (CredentialSelection::PartyOrCounterparties(party), None) if self.can_read_for(party) => vec![*party],
-            (_, None) => self.shared.credentials.lock().keys().copied().collect(),
+            (_, None) => self.inner.credentials.lock().keys().copied().collect(),
         };
-        if self.shared.credentials.needs_policy_refresh.load(Ordering::Relaxed) {
+        if self.inner.credentials.needs_policy_refresh.load(Ordering::Relaxed) {
             // Reread the policies of all parties, because the node did not say whose credential was revoked. An error
             // is ignored, because the node then refuses the call again.
-            let all_parties: Vec<Party> = self.shared.credentials.lock().keys().copied().collect();
+            let all_parties: Vec<Party> = self.inner.credentials.lock().keys().copied().collect();
             let _read = self.policies(&all_parties, Consistency::Local).await;
-            self.shared.credentials.needs_policy_refresh.store(false, Ordering::Relaxed);
+            self.inner.credentials.needs_policy_refresh.store(false, Ordering::Relaxed);
         }
         // Require every credential only if the read is for specific parties. Otherwise, one party's retired keys would
         // make the reads of all other parties fail.
         let needs_all_credentials = parties.len() == 1 || matches!(readers, CredentialSelection::Listed([_, ..]));
         if !needs_all_credentials {
-            let sources = self.shared.credentials.lock();
+            let sources = self.inner.credentials.lock();
             let is_open = |party: &Party| sources.get(party).is_some_and(|source| !source.is_recently_blocked());
             // Omit the credentials of blocked parties, unless all parties are blocked. In that case, send them so that
             // the node's refusal states the reason.
@@ -339,7 +339,7 @@ impl Client {
                 }
             }
         }
-        let (sources, now) = (self.shared.credentials.lock(), self.now());
+        let (sources, now) = (self.inner.credentials.lock(), self.now());
         let credential_to_send = |source: &CredentialSource| {
             // Send a renewable credential even if a policy change has just revoked it, because the node's refusal
             // triggers another renewal.
@@ -354,14 +354,14 @@ impl Client {
     }
 
     fn is_signer_retired(&self, party: &Party) -> bool {
-        let retired_by = self.shared.credentials.lock().get(party).and_then(|source| source.retired_by_policy);
+        let retired_by = self.inner.credentials.lock().get(party).and_then(|source| source.retired_by_policy);
         self.known_policy(party).is_some_and(|state| Some(state.id) == retired_by)
     }
 
     /// Returns the signers of the parties whose read credentials need renewal.
     fn signers_due_for_renewal(&self, parties: &[Party]) -> Vec<Arc<dyn Signer>> {
         let (known, renewal_horizon) =
-            (self.shared.credentials.lock(), self.now().plus_millis(CREDENTIAL_VALIDITY_MS / 2));
+            (self.inner.credentials.lock(), self.now().plus_millis(CREDENTIAL_VALIDITY_MS / 2));
         let sources = parties.iter().filter_map(|party| known.get(party));
         let due_sources = sources.filter(|source| {
             source.is_refused
@@ -376,7 +376,7 @@ impl Client {
     async fn renew_credential(&self, signer: Arc<dyn Signer>) -> Result<(), Problem> {
         let party = signer.party();
         let (renewal_lock, is_valid) = {
-            let mut sources = self.shared.credentials.lock();
+            let mut sources = self.inner.credentials.lock();
             let source = sources.entry(party).or_default();
             (
                 Arc::clone(&source.renewal_lock),
@@ -393,7 +393,7 @@ impl Client {
         let mut sign_future = Box::pin(async move {
             let _guard = guard;
             let signed = client.sign_credential_with(&*signer, unsigned).await;
-            let mut sources = client.shared.credentials.lock();
+            let mut sources = client.inner.credentials.lock();
             let source = sources.entry(party).or_default();
             let is_retired = signed.as_ref().is_err_and(is_retired_keys_error);
             source.retired_by_policy = client.known_policy(&party).filter(|_| is_retired).map(|state| state.id);
@@ -426,7 +426,7 @@ impl Client {
             let (client, mut messages, open) = state?;
             loop {
                 let message = messages.next().await?;
-                let Some(CredentialRefusal::StreamEnded(batch)) =
+                let Some(CredentialRefusal::StreamClosedBeforeBatch(batch)) =
                     message.as_ref().err().and_then(CredentialRefusal::from_problem)
                 else {
                     return Some((message, Some((client, messages, open))));
@@ -465,7 +465,7 @@ mod tests {
         ledger.set_incarnation([1; 16]);
         let (client, other_client) = (ledger.client(), ledger.client());
         let [following, retired, new] = [1, 2, 3].map(|seed| Arc::new(Key::from_seed([seed; 32])));
-        client.shared.credentials.mark_private();
+        client.inner.credentials.mark_private();
         client.read_for(Arc::new(PolicySigner::new(&client, following.party(), vec![following.clone(), new.clone()])));
         client.read_for(retired.clone());
         let versions = async || -> Vec<u64> {
@@ -480,7 +480,7 @@ mod tests {
             sign_policy_change(&mut change, &*new).await.unwrap();
             assert!(matches!(other_client.change_policy(&change).await, ChangeOutcome::Applied(_)));
         }
-        client.shared.credentials.record_refusal(CredentialRefusal::Invalid);
+        client.inner.credentials.record_refusal(CredentialRefusal::Invalid);
         assert_eq!(versions().await, [1]);
         assert!(is_retired_keys_error(&client.all_holdings(&retired.party()).await.unwrap_err()));
         assert!(client.can_read_for(&following.party()) && !client.can_read_for(&retired.party()));

@@ -52,7 +52,8 @@ impl Client {
         consistency: Consistency,
         with_body: bool,
     ) -> Result<TransactionStatus, Problem> {
-        let status = self.transaction_status_with_deadline(transaction, consistency, with_body, self.deadline()).await;
+        let status =
+            self.transaction_status_with_deadline(transaction, consistency, with_body, self.new_call_deadline()).await;
         status.map_err(|(problem, _)| problem)
     }
 
@@ -81,7 +82,7 @@ impl Client {
                 TransactionStatus::of(transaction, &response).map_err(|fault| invalid_response(&fault))
             }
         };
-        let (position, status) = self.call_with_endpoint(deadline, attempt).await?;
+        let (position, status) = self.call_with_failover(deadline, attempt).await?;
         self.observe_head(position, &status.head);
         Ok(status)
     }
@@ -119,7 +120,7 @@ impl Client {
             convert::decode_canonical("signed_head", &response.signed_head).map_err(|fault| invalid_response(&fault))
         };
         let signed = self.call_and_observe_head(attempt, |signed: &SignedHead| &signed.head).await?;
-        self.shared.cluster.observe_epoch(&signed.head);
+        self.inner.cluster_cache.observe_epoch(&signed.head);
         Ok(signed)
     }
 
@@ -282,12 +283,12 @@ impl Client {
     /// If no node responds in time, or the first batch was pruned.
     #[compiled_once]
     pub async fn updates(&self, watch: &Watch) -> Result<BoxStream<'static, Result<Update, Problem>>, Problem> {
-        self.updates_with_endpoint(watch).await.map(|(_, updates)| updates)
+        self.stream_updates_with_endpoint(watch).await.map(|(_, updates)| updates)
     }
 
     /// Streams batches as they are applied, like [`Self::updates`]. Also returns the serving endpoint's position in the
     /// endpoint rotation.
-    pub(crate) async fn updates_with_endpoint(
+    pub(crate) async fn stream_updates_with_endpoint(
         &self,
         watch: &Watch,
     ) -> Result<(usize, BoxStream<'static, Result<Update, Problem>>), Problem> {
@@ -300,7 +301,7 @@ impl Client {
         let convert = |message: Result<wire::Update, Problem>| {
             message.and_then(|update| Update::try_from(&update).map_err(|fault| invalid_response(&fault)))
         };
-        let cache = Arc::clone(&self.shared.cluster);
+        let cache = Arc::clone(&self.inner.cluster_cache);
         let observe_epoch =
             move |update: &Result<Update, Problem>| update.iter().for_each(|it| cache.observe_epoch(&it.head));
         Ok((position, stream.map(convert).inspect(observe_epoch).boxed()))

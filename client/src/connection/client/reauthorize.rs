@@ -55,8 +55,8 @@ impl Client {
             return Ok(acceptance.clone());
         }
         let cluster = self.cluster().await?;
-        let prepared =
-            Prepared::check(acceptance.body().clone(), &cluster.identity, &cluster.limits).map_err(BuildFault::from)?;
+        let prepared = Prepared::validate_body(acceptance.body().clone(), &cluster.identity, &cluster.limits)
+            .map_err(BuildFault::from)?;
         let signed =
             self.sign_with(signer, prepared.add_authorization(party, acceptance.authorization().clone())?).await?;
         Ok(SwapAcceptance::new(&signed, &party)?)
@@ -99,16 +99,16 @@ impl Client {
     /// signatures. Unlike [`Self::resolve`], this method does not wait for the transaction to expire, so `token` must
     /// be the most recently signed copy.
     pub(crate) async fn resolve_and_reauthorize(&self, token: &Unresolved, signers: &[Arc<dyn Signer>]) -> Outcome {
-        let outcome = self.resolve_signed_bytes(token, self.deadline()).await;
+        let outcome = self.resolve_signed_bytes(token, self.new_call_deadline()).await;
         self.reauthorize_group(token.submission(), signers, outcome).await
     }
 
     /// Resolves a transaction that was recovered from an outbox. If only one party signs it and the client has that
     /// party's signer, signs it again when necessary.
     #[compiled_once]
-    pub(crate) async fn resolve_recovered(&self, token: &Unresolved) -> Outcome {
+    pub(crate) async fn resolve_recovered_transaction(&self, token: &Unresolved) -> Outcome {
         if let [party] = token.signers().as_slice()
-            && let Some(signer) = self.shared.credentials.signer_of(party)
+            && let Some(signer) = self.inner.credentials.signer_of(party)
             && !token.is_missing_a_signature()
         {
             let outcome = self.resolve_and_reauthorize(token, &[signer]).await;
@@ -141,9 +141,9 @@ impl Client {
                 Err(problem) if cannot_commit => return Outcome::Refused { problem },
                 Ok(None) | Err(_) => break,
             };
-            outcome = Outcome::from_group(self.submit_until(&submission, self.deadline()).await);
+            outcome = Outcome::from_group(self.submit_until(&submission, self.new_call_deadline()).await);
             if let (Outcome::Refused { problem }, false) = (&outcome, cannot_commit) {
-                return Outcome::unknown(submission.last_transaction_token(), problem.clone());
+                return Outcome::unknown(submission.last_transaction_resolution_token(), problem.clone());
             }
         }
         outcome
@@ -166,7 +166,7 @@ impl Client {
         signers: &[Arc<dyn Signer>],
     ) -> Result<Option<SignedSubmission>, Problem> {
         let (limits, mut members) = (self.cluster().await?.limits, Vec::new());
-        for bytes in &submission.transactions {
+        for bytes in &submission.encoded_transactions {
             let Some(mut prepared) = Prepared::from_signed(bytes, &limits) else { return Ok(None) };
             let statuses = self.policies(prepared.required_signers(), Consistency::Linearizable).await?;
             for party in statuses.into_iter().map(|status| status.party).collect::<Vec<_>>() {
@@ -190,6 +190,6 @@ impl Client {
             members.push(signed);
         }
         Ok(Some(SignedSubmission::from_transactions(&members))
-            .filter(|signed| signed.transactions != submission.transactions))
+            .filter(|signed| signed.encoded_transactions != submission.encoded_transactions))
     }
 }

@@ -51,7 +51,7 @@ impl Client {
     /// Looks up the log position that the `after` selector identifies. If `after` is `None`, returns the position just
     /// before the oldest retained batch.
     #[compiled_once]
-    pub(crate) async fn find_position(&self, after: Option<After>) -> Result<LogPosition, Problem> {
+    pub(crate) async fn find_log_position(&self, after: Option<After>) -> Result<LogPosition, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let response = node.find_position(wire::FindPositionRequest { after }).await?;
             LogPosition::try_from(&response).map_err(|fault| invalid_response(&fault))
@@ -77,7 +77,7 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let (credentials, references) = (
                 self.encoded_credentials(CredentialSelection::All).await?,
-                page.iter().map(convert::reference_to_wire).collect(),
+                page.iter().map(convert::party_reference_to_wire).collect(),
             );
             let response = node.get_references(wire::GetReferencesRequest { references, passes: credentials }).await?;
             let statuses: Result<Vec<_>, _> = response.statuses.iter().map(ReferenceStatus::try_from).collect();

@@ -33,7 +33,7 @@ impl IdempotencyKeys {
 
     /// Returns the idempotency keys to look up after a rejection. The result is empty unless an earlier execution of
     /// the same operation could have caused the rejection.
-    pub(crate) fn after_rejection(
+    pub(crate) fn for_rejection(
         rejection: &Rejection,
         references: impl IntoIterator<Item = (Party, SettlementReference)>,
     ) -> Self {

@@ -16,8 +16,8 @@ use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::context::Context;
 use crate::transaction::prepared::{Prepared, SignedTransaction};
 
-/// The asset symbol in the fixed transaction that [`Client::marker_secret`] signs to derive a party's secret. Never
-/// change it, or desks could no longer find their existing on-ledger hold and cancellation records.
+/// The asset symbol in the fixed transaction that [`Client::derive_stop_marker_secret`] signs to derive a party's
+/// secret. Never change it, or desks could no longer find their existing on-ledger hold and cancellation records.
 const SECRET_DERIVATION_SYMBOL: &str = "seriatim.marker";
 
 impl Client {
@@ -58,7 +58,7 @@ impl Client {
     /// If the signer fails or does not hold the founding key.
     #[doc(hidden)]
     #[compiled_once]
-    pub async fn marker_secret(&self, founding_signer: &dyn Signer) -> Result<[u8; 32], Problem> {
+    pub async fn derive_stop_marker_secret(&self, founding_signer: &dyn Signer) -> Result<[u8; 32], Problem> {
         let party = founding_signer.party();
         let prepared = secret_derivation_transaction(self.context().await?, party)?;
         let first_signed_copy = self.sign_with_founding_key(founding_signer, prepared.clone()).await?;
@@ -105,7 +105,7 @@ impl Client {
     ) -> Result<Result<Prepared, E>, Problem> {
         let (id, group) = (prepared.id(), prepared.body().atomic);
         let valid_for = prepared.body().valid_until.unix_millis().saturating_sub(self.now().unix_millis());
-        let limit = self.shared.signer_timeout.unwrap_or(Duration::from_millis(valid_for).max(self.shared.deadline));
+        let limit = self.inner.signer_timeout.unwrap_or(Duration::from_millis(valid_for).max(self.inner.call_timeout));
         let signed = timeout(limit, sign(prepared)).await.map_err(|_elapsed| {
             let message =
                 format!("the signer did not respond within {limit:?}, so nothing was sent: check the key service");
@@ -126,7 +126,7 @@ impl Client {
         signer: &dyn Signer,
         unsigned: UnsignedPass,
     ) -> Result<ReadCredential, Problem> {
-        let limit = self.shared.signer_timeout.unwrap_or(self.shared.retry_policy.attempt_max);
+        let limit = self.inner.signer_timeout.unwrap_or(self.inner.retry_policy.attempt_max);
         let was_rotated = self.known_policy(&unsigned.party).is_some();
         let failure = |kind, reason: String| {
             let party = unsigned.party.address();
@@ -205,7 +205,7 @@ mod tests {
         ledger.set_incarnation([1; 16]);
         let builder = ledger.client_builder().node(ledger.node());
         let client = builder.signer_timeout(Duration::from_secs(100)).connect().unwrap();
-        client.shared.credentials.mark_private();
+        client.inner.credentials.mark_private();
         let read = async |signer: Arc<dyn Signer>| {
             client.read_for(Arc::clone(&signer));
             client.all_holdings(&signer.party()).await.map(drop).map_err(|problem| problem.kind)

@@ -32,7 +32,7 @@ impl Client {
     /// Submits the members of an atomic group, made by [`crate::group`], in order. Returns one outcome per member.
     #[compiled_once]
     pub async fn submit_group(&self, members: &[SignedTransaction]) -> Vec<Outcome> {
-        self.submit_until(&SignedSubmission::from_transactions(members), self.deadline()).await
+        self.submit_until(&SignedSubmission::from_transactions(members), self.new_call_deadline()).await
     }
 
     pub(crate) async fn submit_until(&self, submission: &SignedSubmission, deadline: Instant) -> Vec<Outcome> {
@@ -42,7 +42,7 @@ impl Client {
         let (span, trace) = (&span, &span.parent());
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::SubmitRequest {
-                submissions: vec![wire::Submission { tag: 1, transactions: submission.transactions.clone() }],
+                submissions: vec![wire::Submission { tag: 1, transactions: submission.encoded_transactions.clone() }],
                 timeout_ms: timeout_millis(self.attempt_time_limit(deadline)),
             };
             // Record the server's address on the span. Each retry overwrites the previous address.
@@ -57,12 +57,12 @@ impl Client {
                 return Err(Problem::new(ProblemKind::DoubtfulAnswer, message));
             };
             let result = SubmissionResult::try_from(result).map_err(|fault| invalid_response(&fault))?;
-            let decisions = definite_decisions(result.answers?, &submission.ids)
+            let decisions = require_final_decisions(result.answers?, &submission.ids)
                 .inspect_err(|_| self.invalidate_cluster_cache())?;
             Ok((decisions, response.seen_head))
         };
         self.switch_to_faster_endpoint();
-        match self.call_with_endpoint(deadline, attempt).await {
+        match self.call_with_failover(deadline, attempt).await {
             Ok((position, (decisions, head))) => {
                 self.search_in_background();
                 self.observe_response_head(position, &head);
@@ -82,7 +82,7 @@ impl Client {
             |(member, decision)| Outcome::from_decision(decision, || Unresolved::from_submission(submission, member));
         let outcomes: Vec<Outcome> = decisions.into_iter().enumerate().map(outcome).collect();
         submission
-            .transactions
+            .encoded_transactions
             .iter()
             .zip(&outcomes)
             .for_each(|(member, outcome)| self.observe_outcome(member, outcome));
@@ -98,20 +98,20 @@ impl Client {
     /// expires.
     #[compiled_once]
     pub async fn resolve(&self, token: &Unresolved) -> Outcome {
-        let deadline = self.deadline();
+        let deadline = self.new_call_deadline();
         if token.is_missing_a_signature() {
-            return self.await_other_signer(token, deadline).await;
+            return self.await_counterparty_submission(token, deadline).await;
         }
         let outcome = self.resolve_signed_bytes(token, deadline).await;
         if !outcome.is_unauthorised() || !token.has_valid_signatures() {
             return outcome;
         }
-        if self.now() >= token.valid_until() && self.reach_log_time(token.valid_until(), deadline).await {
+        if self.now() >= token.valid_until() && self.try_advance_log_time_to(token.valid_until(), deadline).await {
             // Resolve once more. The transaction has expired, so no copy can commit, and a `SignatureInvalid` rejection
             // (126) is now final even if the client may not read the transaction.
             return self.resolve_signed_bytes(token, deadline).await;
         }
-        let awaited_outcome = self.await_other_signer(token, deadline).await;
+        let awaited_outcome = self.await_counterparty_submission(token, deadline).await;
         if !matches!(&awaited_outcome, Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::OutcomeUnknown)
         {
             return awaited_outcome;
@@ -169,7 +169,7 @@ impl Client {
         };
         if let Some((record, batch)) = status.sequenced {
             let outcome = Outcome::from_decision(Decision::Sequenced { record, batch }, || token.clone());
-            if let Some(member) = token.transactions.get(token.transaction_index()) {
+            if let Some(member) = token.encoded_transactions.get(token.transaction_index()) {
                 self.observe_outcome(member, &outcome);
             }
             return Some(outcome);
@@ -186,7 +186,7 @@ impl Client {
 
 /// Returns the decision for each transaction of a submission, in order, or an error if a retry may give a more definite
 /// result.
-pub(crate) fn definite_decisions(results: Vec<Answer>, ids: &[TransactionId]) -> Result<Vec<Decision>, Problem> {
+pub(crate) fn require_final_decisions(results: Vec<Answer>, ids: &[TransactionId]) -> Result<Vec<Decision>, Problem> {
     if !results.iter().map(|result| &result.transaction).eq(ids) {
         return Err(Problem::new(
             ProblemKind::DoubtfulAnswer,

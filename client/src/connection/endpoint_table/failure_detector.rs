@@ -41,17 +41,17 @@ impl From<Problem> for AttemptFailure {
 
 impl EndpointTable {
     /// Monitors a node while a response is outstanding. Returns only if the client should fail over.
-    pub(crate) async fn watch_call(&self, endpoint: usize) -> AttemptFailure {
-        self.watch_endpoint(endpoint, self.silence_timeout).await
+    pub(crate) async fn detect_failure_during_call(&self, endpoint: usize) -> AttemptFailure {
+        self.detect_endpoint_failure(endpoint, self.silence_timeout).await
     }
 
     /// Monitors a node while a stream is open, and returns only if the client should fail over. It probes less often
-    /// than [`Self::watch_call`], because a healthy stream can be idle indefinitely.
-    pub(crate) async fn watch_stream(&self, endpoint: usize) -> AttemptFailure {
-        self.watch_endpoint(endpoint, self.silence_timeout * 5 / 2).await
+    /// than [`Self::detect_failure_during_call`], because a healthy stream can be idle indefinitely.
+    pub(crate) async fn detect_failure_during_stream(&self, endpoint: usize) -> AttemptFailure {
+        self.detect_endpoint_failure(endpoint, self.silence_timeout * 5 / 2).await
     }
 
-    async fn watch_endpoint(&self, endpoint: usize, silence_timeout: Duration) -> AttemptFailure {
+    async fn detect_endpoint_failure(&self, endpoint: usize, silence_timeout: Duration) -> AttemptFailure {
         let mut last_probe_at = Instant::now();
         loop {
             let Some(due) = self.next_probe_at(endpoint, last_probe_at, silence_timeout) else {
@@ -63,7 +63,7 @@ impl EndpointTable {
             }
             match self.verify_unless_unresponsive(endpoint).await {
                 Err(AttemptFailure { responsive_endpoint, .. }) => {
-                    let message = format!("{} has stopped responding", self.name(endpoint));
+                    let message = format!("{} has stopped responding", self.endpoint_name(endpoint));
                     return AttemptFailure {
                         problem: Problem::new(ProblemKind::Timeout, message),
                         responsive_endpoint,
@@ -87,7 +87,7 @@ impl EndpointTable {
         let endpoint_state = &state.endpoints[endpoint];
         let after = |time: Option<Instant>| time.map_or(since, |time| time.max(since));
         let silent = (self.nodes.len() > 1).then(|| after(endpoint_state.last_response_at) + silence);
-        let has_no_incarnation = state.ledger.is_some_and(|ledger| ledger.incarnation().is_none());
+        let has_no_incarnation = state.ledger_in_use.is_some_and(|ledger| ledger.incarnation().is_none());
         let reprobe_at = has_no_incarnation
             .then(|| after(endpoint_state.verified_node.as_ref().map(|it| it.verified_at)) + REPROBE_INTERVAL);
         silent.into_iter().chain(reprobe_at).min()
@@ -112,7 +112,7 @@ impl EndpointTable {
             biased;
             // This branch is cancel safe, because it only sends a read-only probe.
             admission = self.probe_and_verify(endpoint) => Ok(admission),
-            responsive_endpoint = self.detect_silence(endpoint) => {
+            responsive_endpoint = self.wait_for_failover_target(endpoint) => {
                 self.mark_unresponsive(endpoint, responsive_endpoint);
                 Err(silent(responsive_endpoint))
             }
@@ -121,7 +121,7 @@ impl EndpointTable {
 
     /// Waits until the node has been silent for the timeout and another node has then responded. Returns the responding
     /// endpoint.
-    async fn detect_silence(&self, endpoint: usize) -> usize {
+    async fn wait_for_failover_target(&self, endpoint: usize) -> usize {
         loop {
             let started = Instant::now();
             let silence_timeout =
@@ -165,7 +165,7 @@ impl EndpointTable {
         endpoint_state.verified_node = None;
         // Count the failover only once, because concurrent calls can detect the same unresponsive node.
         if endpoint_state.unresponsive_since.replace((Instant::now(), responsive_endpoint)).is_none() {
-            tracing::debug!(node = self.name(endpoint), "a node is unresponsive while another node responds");
+            tracing::debug!(node = self.endpoint_name(endpoint), "a node is unresponsive while another node responds");
             state.failover_count = state.failover_count.saturating_add(1);
         }
     }

@@ -44,7 +44,7 @@ impl EndpointTable {
             Some(CandidateNode { endpoint, ledger: Addressee::served_by(info).ok()?, info })
         };
         let candidates: Vec<_> = (0..probe_results.len()).filter_map(candidate).collect();
-        if self.state.lock().ledger.is_none()
+        if self.state.lock().ledger_in_use.is_none()
             && candidates.iter().any(|one| candidates.iter().any(|two| one.serves_different_ledger(two)))
         {
             return Err(self.several_ledgers_error(&candidates));
@@ -98,7 +98,7 @@ impl EndpointTable {
         let describe = |candidate: &CandidateNode<'_>| {
             let incarnation = candidate.ledger.incarnation().map(|it| format!(" (incarnation {})", hex::encode(it)));
             let (name, incarnation) = (&candidate.info.cluster_name, incarnation.unwrap_or_default());
-            format!("{} serves {name:?}{incarnation}", self.name(candidate.endpoint))
+            format!("{} serves {name:?}{incarnation}", self.endpoint_name(candidate.endpoint))
         };
         let details: Vec<String> = candidates.iter().map(describe).collect();
         let has_one_name = candidates.windows(2).all(|pair| pair[0].ledger.ledger() == pair[1].ledger.ledger());

@@ -55,7 +55,7 @@ struct MonitorState {
     route: Route,
     current_connection: Mutex<Arc<Connection>>,
     /// The ledger that the client uses.
-    ledger: Mutex<Option<Addressee>>,
+    expected_ledger: Mutex<Option<Addressee>>,
     call_started: Notify,
 }
 
@@ -79,7 +79,7 @@ enum NodeFault {
 }
 
 /// A call or a stream in progress. It fails when its connection is replaced.
-pub(super) struct OpenCall {
+pub(super) struct InFlightCall {
     connection: Arc<Connection>,
     is_replaced: watch::Receiver<bool>,
     _monitored_connection: Arc<MonitoredConnection>,
@@ -92,7 +92,7 @@ impl MonitoredConnection {
         let state = Arc::new(MonitorState {
             route,
             current_connection: current,
-            ledger: Mutex::default(),
+            expected_ledger: Mutex::default(),
             call_started: Notify::new(),
         });
         let monitor = tokio::spawn(Arc::clone(&state).monitor(HEALTH_CHECK_INTERVAL.max(silence_timeout)));
@@ -100,14 +100,14 @@ impl MonitoredConnection {
     }
 
     pub(super) fn set_expected_ledger(&self, ledger: Addressee) {
-        *self.state.ledger.lock() = Some(ledger);
+        *self.state.expected_ledger.lock() = Some(ledger);
     }
 
-    pub(super) fn begin_call(self: &Arc<Self>) -> OpenCall {
+    pub(super) fn begin_call(self: &Arc<Self>) -> InFlightCall {
         let connection = self.state.current_connection();
         let is_replaced = connection.is_replaced.subscribe();
         self.state.call_started.notify_waiters();
-        OpenCall { connection, is_replaced, _monitored_connection: Arc::clone(self) }
+        InFlightCall { connection, is_replaced, _monitored_connection: Arc::clone(self) }
     }
 }
 
@@ -117,7 +117,7 @@ impl Drop for MonitoredConnection {
     }
 }
 
-impl OpenCall {
+impl InFlightCall {
     pub(super) fn channel(&self) -> Channel {
         self.connection.channel.clone()
     }
@@ -236,7 +236,7 @@ impl MonitorState {
     }
 
     async fn check_health(&self, connection: &Connection, limit: Duration) -> Result<(), NodeFault> {
-        let ledger = *self.ledger.lock();
+        let ledger = *self.expected_ledger.lock();
         if ledger.is_some_and(|ledger| connection.serves_other_ledger(&ledger)) {
             return Err(NodeFault::OtherLedger);
         }

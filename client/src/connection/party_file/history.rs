@@ -60,7 +60,7 @@ impl PartyFile {
     /// Appends the committed policy changes that the file does not contain yet. A change is marked as approved by the
     /// owner only if it was started with this file.
     pub fn record_committed_changes(&mut self, committed: &[SignedPolicyChange]) {
-        let mut approved_version = self.approved_version();
+        let mut approved_version = self.approved_policy_version();
         for signed in committed.iter().skip(self.changes.len()) {
             let before = self.last_policy().keys();
             self.changes.push(signed.clone());
@@ -73,24 +73,24 @@ impl PartyFile {
                 unfinished.change.previous == signed.change.previous && sets_policy(&signed.change)
             });
         }
-        self.approve(approved_version);
+        self.approve_policy_version(approved_version);
     }
 
     /// The version of the last policy that the owner has set or accepted.
     #[must_use]
-    pub fn approved_version(&self) -> u64 {
-        self.approved_version.unwrap_or_else(|| policy_version(&self.changes))
+    pub fn approved_policy_version(&self) -> u64 {
+        self.approved_policy_version.unwrap_or_else(|| policy_version(&self.changes))
     }
 
     /// Records that the owner accepts this version of the policy.
-    pub fn approve(&mut self, version: u64) {
-        self.approved_version = Some(version).filter(|version| *version < policy_version(&self.changes));
+    pub fn approve_policy_version(&mut self, version: u64) {
+        self.approved_policy_version = Some(version).filter(|version| *version < policy_version(&self.changes));
     }
 
     /// Discards all but the first `retained` changes, and records every key that the discarded changes added or
     /// retired.
     pub fn discard_changes_after(&mut self, retained: usize) {
-        let (all, approved) = (policy_history(self.party, &self.changes), self.approved_version());
+        let (all, approved) = (policy_history(self.party, &self.changes), self.approved_policy_version());
         let discarded_changes = self.changes.split_off(retained.min(self.changes.len()));
         let affected_policies = &all[policy_history(self.party, &self.changes).len() - 1..];
         let referenced_policies =
@@ -98,13 +98,13 @@ impl PartyFile {
         let is_untouched = |key: &PublicKey| affected_policies.iter().all(|policy| policy.keys().contains(key));
         self.discarded_keys.extend(referenced_policies.flat_map(Policy::keys).filter(|key| !is_untouched(key)));
         self.unfinished_change = None;
-        self.approve(approved);
+        self.approve_policy_version(approved);
     }
 
     /// Returns whether a key is used only for administration or recovery, in which case a desk must not hold it.
     /// `current` is the ledger's policy, which may be newer than the file.
     #[must_use]
-    pub fn is_administrative(&self, source: &KeySource, key: &PublicKey, current: Option<&Policy>) -> bool {
+    pub fn is_admin_or_recovery_key(&self, source: &KeySource, key: &PublicKey, current: Option<&Policy>) -> bool {
         let changes = self
             .unfinished_change
             .iter()

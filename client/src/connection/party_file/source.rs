@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use ledger::Signature;
 use ledger::policy::PublicKey;
-use pkcs11::{TokenKey, Uri};
+use pkcs11::{TokenSigningKey, Uri};
 use proto::{Problem, ProblemKind};
 use seams::sync::Mutex;
 
@@ -52,7 +52,10 @@ impl KeySource {
                     key_uri: text.split('?').next().unwrap_or_default().to_owned(),
                     token_name: uri.token_name(),
                 };
-                let key = public.map_or_else(|| TokenKey::find(&uri), |public| Ok(TokenKey::new(&uri, public)));
+                let key = public.map_or_else(
+                    || TokenSigningKey::open_with_deferred_login(&uri),
+                    |public| Ok(TokenSigningKey::new(&uri, public)),
+                );
                 Ok(Arc::new(HsmKey {
                     key: key.map_err(|fault| PartyFileFault::Hsm(name.fault_to_problem(&fault)))?,
                     name,
@@ -111,7 +114,7 @@ impl fmt::Debug for KeySource {
 #[derive(Debug)]
 struct HsmKey {
     name: HsmKeyName,
-    key: TokenKey,
+    key: TokenSigningKey,
 }
 
 #[derive(Debug)]
@@ -129,7 +132,7 @@ impl KeySigner for HsmKey {
         self.key.sign(message).map_err(|fault| self.name.fault_to_problem(&fault)).boxed()
     }
 
-    fn known_fault(&self) -> Option<String> {
+    fn unavailable_reason(&self) -> Option<String> {
         self.key.poll_fault().map(|fault| format!("{}: {fault}", self.name.token_name))
     }
 }
@@ -138,8 +141,8 @@ impl HsmKeyName {
     /// Converts an HSM error to a `Problem`. Also logs a rejected PIN, which would go unnoticed if other keys complete
     /// the quorum.
     fn fault_to_problem(&self, fault: &pkcs11::Fault) -> Problem {
-        static REPORTED_TOKENS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-        let is_first = || REPORTED_TOKENS.lock().insert(self.token_name.clone());
+        static HSM_TOKENS_WITH_REJECTED_PIN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+        let is_first = || HSM_TOKENS_WITH_REJECTED_PIN.lock().insert(self.token_name.clone());
         if fault.is_rejected_pin() && (is_first() || *fault == pkcs11::Fault::WrongPin) {
             match tracing::enabled!(tracing::Level::WARN) {
                 true => tracing::warn!("{}: {fault}", self.token_name),

@@ -62,7 +62,7 @@ pub(super) fn parse(text: &str, directory: &Path) -> Result<PartyFile, String> {
         unfinished_change: parse_field(&file, "unfinished", "the wallet's value", |text| {
             borsh::from_slice(&hex::decode(text).ok()?).ok()
         })?,
-        approved_version: parse_field(&file, "approved_version", "a number", |text| text.parse().ok())?,
+        approved_policy_version: parse_field(&file, "approved_version", "a number", |text| text.parse().ok())?,
     })
 }
 
@@ -108,7 +108,7 @@ pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<St
         "unfinished",
         new.unfinished_change.as_ref().map(|unfinished| hex::encode(canonical_bytes(unfinished)).into()),
     );
-    set_field(&mut file, "approved_version", new.approved_version.map(|version| version.to_string().into()));
+    set_field(&mut file, "approved_version", new.approved_policy_version.map(|version| version.to_string().into()));
     let format = if EXTENDED_FORMAT_FIELDS.iter().any(|name| file.contains_key(name)) {
         EXTENDED_FORMAT_VERSION
     } else {

@@ -53,7 +53,7 @@ pub trait KeySigner: Send + Sync + Debug + 'static {
 
     /// Returns the reason why the key currently cannot sign, if known. Never blocks.
     #[doc(hidden)]
-    fn known_fault(&self) -> Option<String> {
+    fn unavailable_reason(&self) -> Option<String> {
         None
     }
 }
@@ -145,7 +145,7 @@ impl PolicySigner {
         }
     }
 
-    fn knows_policy(&self) -> bool {
+    fn is_policy_loaded(&self) -> bool {
         self.has_fetched_policy.load(Ordering::Relaxed) || self.client.known_policy(&self.party).is_some()
     }
 
@@ -187,7 +187,7 @@ impl PolicySigner {
             .map_err(|fault| Problem::new(ProblemKind::Forbidden, fault.to_string()))?;
         let is_repeat = prepared.authorization_of(&self.party).is_some();
         let has_too_few_keys = self.spend_keys(self.client.known_policy(&self.party).as_deref()).is_err();
-        if is_repeat || has_too_few_keys || !self.knows_policy() {
+        if is_repeat || has_too_few_keys || !self.is_policy_loaded() {
             self.refresh_policy().await?;
         }
         let state = self.client.known_policy(&self.party);
@@ -206,7 +206,7 @@ impl PolicySigner {
     }
 
     async fn sign_credential(&self, content: UnsignedPass) -> Result<ReadCredential, Problem> {
-        if self.knows_policy() {
+        if self.is_policy_loaded() {
             // Ignore a failed refresh. If the cached policy is outdated, the node refuses the credential, and the
             // client requests a new credential.
             let _refreshed = timeout(POLICY_REFRESH_TIMEOUT, self.refresh_policy()).await;

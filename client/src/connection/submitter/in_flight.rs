@@ -54,7 +54,7 @@ pub(super) struct InFlightSubmissions {
     send_queue: VecDeque<u64>,
     /// The tags of the submissions to retry later, ordered by retry time.
     scheduled_retries: BTreeSet<(Instant, u64)>,
-    deadlines: BTreeSet<(Instant, u64)>,
+    deadline_queue: BTreeSet<(Instant, u64)>,
     sent_count: usize,
 }
 
@@ -83,19 +83,23 @@ impl InFlightSubmissions {
     /// Returns the earliest deadline or retry time of any submission.
     pub(super) fn next_timer_at(&self) -> Option<Instant> {
         let earliest_time = |times: &BTreeSet<(Instant, u64)>| times.first().map(|(time, _)| *time);
-        [earliest_time(&self.scheduled_retries), earliest_time(&self.deadlines)].into_iter().flatten().min()
+        [earliest_time(&self.scheduled_retries), earliest_time(&self.deadline_queue)].into_iter().flatten().min()
     }
 
     pub(super) fn enqueue(&mut self, in_flight: InFlightSubmission) {
         let tag = self.next_tag;
         self.next_tag += 1;
-        self.deadlines.insert((in_flight.deadline, tag));
+        self.deadline_queue.insert((in_flight.deadline, tag));
         self.submissions_by_tag.insert(tag, in_flight);
         self.send_queue.push_back(tag);
     }
 
     /// Takes the submissions for the next message, and marks them as sent.
-    pub(super) fn take_message(&mut self, submissions_max: usize, bytes_max: usize) -> Vec<wire::Submission> {
+    pub(super) fn take_submissions_to_send(
+        &mut self,
+        submissions_max: usize,
+        bytes_max: usize,
+    ) -> Vec<wire::Submission> {
         let mut message = Vec::new();
         let mut bytes = 0;
         while message.len() < submissions_max && bytes < bytes_max {
@@ -105,7 +109,7 @@ impl InFlightSubmissions {
             in_flight.attempt_count = in_flight.attempt_count.saturating_add(1);
             self.sent_count += 1;
             bytes += in_flight.submission.size_bytes();
-            message.push(wire::Submission { tag, transactions: in_flight.submission.transactions.clone() });
+            message.push(wire::Submission { tag, transactions: in_flight.submission.encoded_transactions.clone() });
         }
         message
     }
@@ -162,7 +166,7 @@ impl InFlightSubmissions {
 
     /// Fails the submissions whose deadline has passed, and queues the retries that are due.
     pub(super) fn process_timers(&mut self, now: Instant) {
-        while let Some((_, tag)) = self.deadlines.first().copied().filter(|(deadline, _)| *deadline <= now) {
+        while let Some((_, tag)) = self.deadline_queue.first().copied().filter(|(deadline, _)| *deadline <= now) {
             let in_flight = self.submissions_by_tag.get(&tag);
             let is_sent = in_flight.is_some_and(|in_flight| in_flight.is_sent);
             let last_problem = in_flight.and_then(|in_flight| in_flight.last_problem.clone());
@@ -180,7 +184,7 @@ impl InFlightSubmissions {
 
     fn remove(&mut self, tag: u64) -> Option<InFlightSubmission> {
         let in_flight = self.submissions_by_tag.remove(&tag)?;
-        self.deadlines.remove(&(in_flight.deadline, tag));
+        self.deadline_queue.remove(&(in_flight.deadline, tag));
         self.sent_count -= usize::from(in_flight.is_sent);
         Some(in_flight)
     }

@@ -16,7 +16,7 @@ use super::SubmitterOptions;
 use super::in_flight::{InFlightSubmission, InFlightSubmissions};
 use crate::connection::api::BatchStream;
 use crate::connection::client::{
-    Client, FasterEndpoint, SEARCH_INTERVAL, definite_decisions, invalid_response, timeout_millis,
+    Client, FasterEndpoint, SEARCH_INTERVAL, invalid_response, require_final_decisions, timeout_millis,
 };
 
 /// The maximum number of submissions taken from the queue at once.
@@ -26,7 +26,7 @@ const DEQUEUE_BATCH_SIZE_MAX: usize = 1_024;
 const ATTEMPTS_PER_NODE: u32 = 3;
 /// The minimum value of the adaptive limit on in-flight submissions, which shrinks when a node is overloaded. It
 /// corresponds to one small bundle.
-const IN_FLIGHT_MIN: usize = 64;
+const IN_FLIGHT_LIMIT_MIN: usize = 64;
 /// The maximum number of in-flight submissions at which a pipeline is lightly loaded, and may switch to the leader for
 /// lower latency. A busier pipeline fills bundles by itself, and stays on its node to spread the load.
 const LIGHT_LOAD_SUBMISSIONS_MAX: usize = 64;
@@ -45,10 +45,10 @@ pub(super) async fn run(
         options,
         in_flight: InFlightSubmissions::default(),
         connection: ConnectionState::Idle,
-        endpoint: 0,
+        endpoint_cursor: 0,
         failure_count: 0,
         paused_until: Instant::now(),
-        silent_since: Instant::now(),
+        response_wait_started_at: Instant::now(),
         in_flight_max: options.open_max,
         endpoint_search: None,
         next_search_at: Instant::now(),
@@ -160,7 +160,7 @@ struct Pipeline {
     in_flight: InFlightSubmissions,
     connection: ConnectionState,
     /// The position, in the client's endpoint rotation, of the endpoint that the pipeline is connected to.
-    endpoint: usize,
+    endpoint_cursor: usize,
     /// The number of connection failures since the pipeline last received a definite outcome. It determines the
     /// reconnection backoff.
     failure_count: u32,
@@ -170,7 +170,7 @@ struct Pipeline {
     /// outcome.
     in_flight_max: usize,
     /// When the node last responded, or when the pipeline started waiting for a response.
-    silent_since: Instant,
+    response_wait_started_at: Instant,
     /// The running search for a faster endpoint.
     endpoint_search: Option<BoxFuture<'static, Option<(FasterEndpoint, BatchStream)>>>,
     next_search_at: Instant,
@@ -190,12 +190,13 @@ impl Pipeline {
     fn next_timer_at(&self) -> Option<Instant> {
         let resume =
             self.in_flight.has_submissions_to_send().then_some(self.paused_until).filter(|time| *time > Instant::now());
-        let silence = (self.in_flight.sent_count() > 0).then(|| self.silent_since + self.response_timeout());
+        let silence =
+            (self.in_flight.sent_count() > 0).then(|| self.response_wait_started_at + self.response_timeout());
         [self.in_flight.next_timer_at(), resume, silence].into_iter().flatten().min()
     }
 
     fn response_timeout(&self) -> Duration {
-        let longest = self.client.response_wait_max();
+        let longest = self.client.node_response_timeout();
         if self.is_connected_to_leader { longest.min(LEADER_RESPONSE_TIMEOUT) } else { longest }
     }
 
@@ -204,16 +205,16 @@ impl Pipeline {
     /// equally slow and trigger a failover.
     fn start_endpoint_search_if_due(&mut self) {
         let is_light_load = self.in_flight.len() <= LIGHT_LOAD_SUBMISSIONS_MAX
-            && self.silent_since.elapsed() < LEADER_RESPONSE_TIMEOUT / 4;
+            && self.response_wait_started_at.elapsed() < LEADER_RESPONSE_TIMEOUT / 4;
         if self.endpoint_search.is_none()
             && self.next_search_at <= Instant::now()
-            && self.client.should_seek_faster_endpoint(self.endpoint, is_light_load)
+            && self.client.should_seek_faster_endpoint(self.endpoint_cursor, is_light_load)
         {
             self.next_search_at = Instant::now() + SEARCH_INTERVAL;
-            let (client, from) = (self.client.clone(), self.endpoint);
+            let (client, from) = (self.client.clone(), self.endpoint_cursor);
             self.endpoint_search = Some(Box::pin(async move {
                 let faster = client.find_faster_endpoint(from, is_light_load).await?;
-                Some((faster, client.open_submission_stream(faster.position).await.ok()?))
+                Some((faster, client.open_submission_stream(faster.endpoint_cursor).await.ok()?))
             }));
         }
     }
@@ -225,15 +226,18 @@ impl Pipeline {
         let next = self.next_connection.take_if(|(to, _)| {
             in_flight.sent_count() == 0 && (to.is_switch_to_nearby_leader || in_flight.has_submissions_to_send())
         });
-        if let Some((FasterEndpoint { position, is_switch_to_nearby_leader: is_local_hop }, stream)) = next {
+        if let Some((FasterEndpoint { endpoint_cursor: position, is_switch_to_nearby_leader: is_local_hop }, stream)) =
+            next
+        {
             self.client.use_endpoint(position);
-            (self.endpoint, self.connection, self.is_connected_to_leader) =
+            (self.endpoint_cursor, self.connection, self.is_connected_to_leader) =
                 (position, ConnectionState::Open(stream), is_local_hop);
         }
     }
 
     fn connect_if_needed(&mut self) {
-        if self.in_flight.sent_count() > 0 && self.silent_since + self.response_timeout() <= Instant::now() {
+        if self.in_flight.sent_count() > 0 && self.response_wait_started_at + self.response_timeout() <= Instant::now()
+        {
             self.reconnect(Problem::new(ProblemKind::Timeout, "the node stopped responding"));
         }
         if matches!(self.connection, ConnectionState::Idle) && self.in_flight.has_submissions_to_send() {
@@ -242,8 +246,8 @@ impl Pipeline {
     }
 
     fn connect(&mut self, pause: Duration) {
-        let (client, endpoint) = (self.client.clone(), self.client.current_endpoint_position());
-        self.endpoint = endpoint;
+        let (client, endpoint) = (self.client.clone(), self.client.endpoint_cursor());
+        self.endpoint_cursor = endpoint;
         self.connection = ConnectionState::Connecting(Box::pin(async move {
             sleep(pause).await;
             client.open_submission_stream(endpoint).await
@@ -254,14 +258,14 @@ impl Pipeline {
         match event {
             ConnectionEvent::Connected(Ok(stream)) => {
                 self.connection = ConnectionState::Open(stream);
-                self.silent_since = Instant::now();
+                self.response_wait_started_at = Instant::now();
             }
             ConnectionEvent::Connected(Err(problem)) | ConnectionEvent::Lost(problem) => self.reconnect(problem),
             ConnectionEvent::Writable => self.send(),
             ConnectionEvent::Received(response) => {
                 self.start_endpoint_search_if_due();
-                self.silent_since = Instant::now();
-                self.client.observe_response_head(self.endpoint, &response.seen_head);
+                self.response_wait_started_at = Instant::now();
+                self.client.observe_response_head(self.endpoint_cursor, &response.seen_head);
                 response.results.iter().for_each(|result| self.handle_result(result));
             }
         }
@@ -272,15 +276,17 @@ impl Pipeline {
         // Reserve a slot in the outgoing channel. The channel still has capacity, because only this task sends on it.
         let Ok(permit) = stream.outgoing.try_reserve() else { return };
         if self.in_flight.sent_count() == 0 {
-            self.silent_since = Instant::now();
+            self.response_wait_started_at = Instant::now();
         }
         let SubmitterOptions { message_submissions_max, message_bytes_max, .. } = self.options;
         let submissions_max =
             message_submissions_max.min(self.in_flight_max.saturating_sub(self.in_flight.sent_count()));
-        let submissions = self.in_flight.take_message(submissions_max, message_bytes_max);
+        let submissions = self.in_flight.take_submissions_to_send(submissions_max, message_bytes_max);
         if !submissions.is_empty() {
-            permit
-                .send(wire::SubmitRequest { submissions, timeout_ms: timeout_millis(self.client.response_wait_max()) });
+            permit.send(wire::SubmitRequest {
+                submissions,
+                timeout_ms: timeout_millis(self.client.node_response_timeout()),
+            });
         }
     }
 
@@ -289,7 +295,8 @@ impl Pipeline {
         let result = SubmissionResult::try_from(result).map_err(|fault| invalid_response(&fault));
         let Some(entry) = self.in_flight.get(tag) else { return };
         let decision_result = result.and_then(|result| result.answers).and_then(|results| {
-            definite_decisions(results, &entry.submission.ids).inspect_err(|_| self.client.invalidate_cluster_cache())
+            require_final_decisions(results, &entry.submission.ids)
+                .inspect_err(|_| self.client.invalidate_cluster_cache())
         });
         match decision_result {
             Ok(decisions) => {
@@ -312,7 +319,7 @@ impl Pipeline {
         }
         let retry_at = Instant::now() + self.client.backoff(attempts, &problem);
         if problem.retry() == Retry::Later {
-            self.slow_down(retry_at);
+            self.back_off_until(retry_at);
         }
         // Fail over after an unknown outcome only if it happens repeatedly, because a single unknown outcome does not
         // show that the node is faulty.
@@ -325,9 +332,9 @@ impl Pipeline {
     }
 
     /// Backs off from an overloaded node: pauses sending until `due`, and halves the limit on in-flight submissions.
-    fn slow_down(&mut self, due: Instant) {
+    fn back_off_until(&mut self, due: Instant) {
         if self.paused_until <= Instant::now() {
-            self.in_flight_max = self.in_flight.sent_count().div_euclid(2).max(IN_FLIGHT_MIN);
+            self.in_flight_max = self.in_flight.sent_count().div_euclid(2).max(IN_FLIGHT_LIMIT_MIN);
         }
         self.paused_until = self.paused_until.max(due);
     }
@@ -342,7 +349,7 @@ impl Pipeline {
         self.in_flight.set_last_problem(&problem);
         self.failure_count = self.failure_count.saturating_add(1);
         if problem.retry() != Retry::Later {
-            self.client.fail_over_from(self.endpoint);
+            self.client.fail_over_from(self.endpoint_cursor);
         }
         let pause = self.client.budgeted_backoff(self.failure_count, &problem);
         self.connect(pause);

@@ -39,14 +39,15 @@ impl RequiredInputs<'_> {
 type BuildFn<'a> = dyn FnMut(&mut TransactionBuilder, &[LiveOutput]) -> Result<Vec<Prepared>, BuildFault> + Send + 'a;
 
 impl Account {
-    /// Executes an operation like [`Self::run`], using the account's settlement reference as an idempotency key.
-    pub(super) async fn run_idempotent(
+    /// Executes an operation like [`Self::execute_operation`], using the account's settlement reference as an
+    /// idempotency key.
+    pub(super) async fn execute_idempotent_operation(
         &self,
         needs: RequiredInputs<'_>,
         terms: Option<&Terms>,
         build: &mut BuildFn<'_>,
     ) -> Result<Outcome, AccountFault> {
-        self.check_for_duplicate(self.run(needs, build).await, terms).await
+        self.check_for_duplicate(self.execute_operation(needs, build).await, terms).await
     }
 
     /// Checks whether a failed operation had already been executed. If so, replaces the failure with the rejection
@@ -58,7 +59,7 @@ impl Account {
     ) -> Result<Outcome, AccountFault> {
         let keys = match &result {
             Ok(Outcome::Rejected { rejection, .. }) => {
-                IdempotencyKeys::after_rejection(rejection, self.party_and_reference())
+                IdempotencyKeys::for_rejection(rejection, self.party_and_reference())
             }
             Err(
                 AccountFault::Shortage(_)
@@ -74,12 +75,12 @@ impl Account {
     /// Reserves inputs, then builds, signs and submits a transaction. Retries if another transaction spent an input
     /// first, or if the transaction's expiry or head was outdated. At the client's deadline, returns the last
     /// rejection.
-    pub(super) async fn run(
+    pub(super) async fn execute_operation(
         &self,
         needs: RequiredInputs<'_>,
         build: &mut BuildFn<'_>,
     ) -> Result<Outcome, AccountFault> {
-        let mut deadline = self.client.deadline();
+        let mut deadline = self.client.new_call_deadline();
         let (mut rounds, mut rebuilds) = (0_u32, RebuildCounter::default());
         loop {
             let claims = self.claim_inputs(needs, &mut deadline).await?;
@@ -87,7 +88,7 @@ impl Account {
             let members = build(&mut self.client.begin().await?, &inputs)?;
             let submission = self.sign(members).await?;
             if let Some(SubmitObserver(observe)) = &self.submit_observer {
-                observe(&submission.last_transaction_token());
+                observe(&submission.last_transaction_resolution_token());
             }
             let outcome = self.submit(submission, claims).await;
             let spent_input_id = outcome.rejection().and_then(spent_input);
@@ -140,9 +141,9 @@ impl Account {
     /// Submits in a separate task, so that the inputs stay reserved until the outcome is known, even if the caller
     /// stops waiting.
     pub(super) async fn submit(&self, submission: SignedSubmission, claims: Vec<Claim>) -> Outcome {
-        let (Self { client, wallet, signer, funds_queues: queues, .. }, sent) = (self.clone(), submission.clone());
+        let (Self { client, wallet, signer, funds_wait_queues: queues, .. }, sent) = (self.clone(), submission.clone());
         let task = seams::tasks::spawn(Parent::current().carry(async move {
-            let outcome = Outcome::from_group(client.submit_until(&sent, client.deadline()).await);
+            let outcome = Outcome::from_group(client.submit_until(&sent, client.new_call_deadline()).await);
             let outcome = client.reauthorize_group(sent, &[signer], outcome).await;
             client.observe_log_time(&outcome);
             if let Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } = &outcome {
@@ -157,7 +158,7 @@ impl Account {
         }));
         task.await.unwrap_or_else(|stopped| {
             Outcome::unknown(
-                submission.last_transaction_token(),
+                submission.last_transaction_resolution_token(),
                 Problem::new(ProblemKind::Cancelled, stopped.to_string()),
             )
         })

@@ -28,14 +28,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Per-asset queues in which an account's operations wait for positions to become free.
 #[derive(Debug, Default)]
-pub(super) struct FundsQueues {
+pub(super) struct FundsWaitQueues {
     /// A FIFO lock for each contended asset. Its value is a deadline that restarts whenever the queue advances, so that an
     /// operation does not time out merely because others were ahead of it.
     locks_by_asset: Mutex<BTreeMap<AssetType, Arc<tokio::sync::Mutex<Instant>>>>,
     pub(super) claims_released: Notify,
 }
 
-impl FundsQueues {
+impl FundsWaitQueues {
     fn lock_for_asset(&self, asset: AssetType) -> Arc<tokio::sync::Mutex<Instant>> {
         let mut by_asset = self.locks_by_asset.lock();
         Arc::clone(by_asset.entry(asset).or_insert_with(|| Arc::new(Instant::now().into())))
@@ -64,10 +64,10 @@ impl Account {
         }
         let (mut queue_guard, mut is_current) = (None::<tokio::sync::OwnedMutexGuard<Instant>>, false);
         loop {
-            let claims_released = self.funds_queues.claims_released.notified();
+            let claims_released = self.funds_wait_queues.claims_released.notified();
             let FundingShortfall { asset, required, shortage } = match self.try_claim_funds(funds, inputs_max) {
                 Ok(claims) => {
-                    queue_guard.iter_mut().for_each(|queue_guard| **queue_guard = self.client.deadline());
+                    queue_guard.iter_mut().for_each(|queue_guard| **queue_guard = self.client.new_call_deadline());
                     return Ok(claims);
                 }
                 Err(shortfall) => shortfall,
@@ -82,14 +82,15 @@ impl Account {
                 self.wallet.wait_until_size(&self.client, head.size).await?;
                 is_current = true;
             } else if queue_guard.is_none() {
-                let queue_deadline = **queue_guard.insert(self.funds_queues.lock_for_asset(asset).lock_owned().await);
+                let queue_deadline =
+                    **queue_guard.insert(self.funds_wait_queues.lock_for_asset(asset).lock_owned().await);
                 *deadline = queue_deadline.max(*deadline);
             } else if Instant::now() >= *deadline {
                 return Err(shortage.into());
             } else if !is_fragmented {
                 let _woken = timeout(POLL_INTERVAL, claims_released).await;
             } else if self.merge_positions(asset, required).await? {
-                *deadline = self.client.deadline();
+                *deadline = self.client.new_call_deadline();
             } else {
                 sleep(self.client.jittered_backoff(1)).await;
             }

@@ -10,14 +10,14 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::metrics::SharedMetrics;
-use super::outbox::{Outbox, OutboxFault, PendingDelivery};
+use super::outbox::{Outbox, OutboxFault, PendingResultDelivery};
 use super::request::{PendingRequest, Unsettled};
 use super::scope::StrategyOwner;
 use crate::connection::client::Client;
 use crate::connection::rebuild::RebuildCounter;
 use crate::connection::signer::Signer;
 use crate::connection::submitter::Submitter;
-use crate::funding::legs::refundable_prefix;
+use crate::funding::legs::allocations_fitting_one_refund;
 use crate::transaction::outcome::{Outcome, Unresolved, spent_input};
 use crate::transaction::outputs::filtered_outputs_of;
 use crate::transaction::prepared::{Prepared, SignedTransaction};
@@ -26,7 +26,7 @@ use crate::transaction::prepared::{Prepared, SignedTransaction};
 /// they outlast a transaction's validity, after which the outcome is definite.
 const RESOLVE_ATTEMPTS_MAX: u32 = 12;
 /// The maximum number of expired allocations that one transaction refunds.
-const EXPIRED_REFUNDS_MAX: usize = 200;
+const EXPIRED_ALLOCATIONS_PER_REFUND_MAX: usize = 200;
 /// The pause before an unknown outcome is resolved again.
 const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -54,7 +54,7 @@ pub(super) struct TransactionDraft {
     /// The party's expired allocations to refund.
     pub(super) expired_allocations: Vec<LiveOutput>,
     /// A guard that holds the committed transaction in the outbox until every request has received its result.
-    pub(super) pending_delivery: Option<PendingDelivery>,
+    pub(super) pending_result_delivery: Option<PendingResultDelivery>,
     /// The log time at which the transaction committed, or `None` until then.
     pub(super) committed_at: Option<LogTime>,
     /// Whether the positions are reserved for a swap offer. Requests that need these positions are set aside until the
@@ -140,10 +140,11 @@ impl TransactionSender {
         };
         expired.sort_by_key(terms);
         let mut refunds = Vec::new();
-        for mut rest in
-            expired.chunk_by(|one, next| terms(one) == terms(next)).flat_map(|it| it.chunks(EXPIRED_REFUNDS_MAX))
+        for mut rest in expired
+            .chunk_by(|one, next| terms(one) == terms(next))
+            .flat_map(|it| it.chunks(EXPIRED_ALLOCATIONS_PER_REFUND_MAX))
         {
-            while let batch @ [_, ..] = refundable_prefix(rest) {
+            while let batch @ [_, ..] = allocations_fitting_one_refund(rest) {
                 refunds.push(batch.to_vec());
                 rest = &rest[batch.len()..];
             }
@@ -190,7 +191,7 @@ impl TransactionSender {
             if rebuilds.should_rebuild(&self.client, &outcome) {
                 continue;
             }
-            draft.pending_delivery = delivery;
+            draft.pending_result_delivery = delivery;
             if let Outcome::Committed { record, .. } = &outcome {
                 draft.committed_at = Some(record.log_time);
             }
@@ -235,24 +236,24 @@ impl TransactionSender {
         &self,
         transaction: SignedTransaction,
         waiters: usize,
-    ) -> (Outcome, Option<PendingDelivery>) {
+    ) -> (Outcome, Option<PendingResultDelivery>) {
         let (outcome, delivery) =
             self.send_with_signers(std::slice::from_ref(&self.owner.signer), transaction, waiters).await;
-        match outcome.token_awaiting_signature() {
-            Some(token) => self.await_other_signer(token, waiters).await,
+        match outcome.resolution_token_if_unauthorised() {
+            Some(token) => self.await_counterparty_submission(token, waiters).await,
             None => (outcome, delivery),
         }
     }
 
     /// Submits a transaction like [`Self::send`], and signs it again with `signers` after a policy change. If they
     /// cannot supply valid signatures, returns without waiting, and the caller must then call
-    /// [`Self::await_other_signer`].
+    /// [`Self::await_counterparty_submission`].
     pub(super) async fn send_with_signers(
         &self,
         signers: &[Arc<dyn Signer>],
         transaction: SignedTransaction,
         waiters: usize,
-    ) -> (Outcome, Option<PendingDelivery>) {
+    ) -> (Outcome, Option<PendingResultDelivery>) {
         let stored = self.outbox.as_ref().map(|outbox| (outbox, transaction.clone()));
         if let Some((outbox, stored)) = &stored
             && let Err(fault) = outbox.keep(stored).await
@@ -297,11 +298,11 @@ impl TransactionSender {
 
     /// Waits for the outcome of an outbox transaction that another party must sign and submit. Gives up only if the
     /// outcome is still unknown long after the transaction has expired.
-    pub(super) async fn await_other_signer(
+    pub(super) async fn await_counterparty_submission(
         &self,
         token: &Unresolved,
         waiters: usize,
-    ) -> (Outcome, Option<PendingDelivery>) {
+    ) -> (Outcome, Option<PendingResultDelivery>) {
         let mut outcome = self.client.resolve(token).await;
         let mut overdue = 0;
         while !outcome.is_definite() && overdue < RESOLVE_ATTEMPTS_MAX {
@@ -398,7 +399,7 @@ impl TransactionDraft {
         new_allocations: Vec<LiveOutput>,
     ) -> u64 {
         let mut settled_count = 0;
-        let delivery = self.pending_delivery.map(Arc::new);
+        let delivery = self.pending_result_delivery.map(Arc::new);
         let mut new_allocations = new_allocations.into_iter();
         for item in self.requests {
             item.respond_settled(transaction, batch, self.committed_at, &mut new_allocations, delivery.clone());

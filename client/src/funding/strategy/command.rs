@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, Semaphore};
 use super::attempt::{AttemptResult, TransactionDraft, TransactionSender};
 use super::funds::{Funds, Stock, saturating_sum};
 use super::metrics::Metrics;
-use super::outbox::PendingDelivery;
+use super::outbox::PendingResultDelivery;
 use super::request::{Kept, Request, Settled, Settlement, Unsettled};
 use super::{Strategy, StrategyOptions, Swapper};
 use crate::connection::holdings::{quantity_of, skip_overflowing};
@@ -48,7 +48,7 @@ impl CoSigner for SignsAll {
 #[derive(Debug)]
 pub(super) struct CommandStrategy {
     worker: Arc<CommandWorker>,
-    permits: Arc<Semaphore>,
+    request_permits: Arc<Semaphore>,
 }
 
 #[derive(Debug)]
@@ -73,12 +73,12 @@ impl CommandStrategy {
         sender.refund_expired(&unspent, |_, _| ()).await;
         let worker =
             CommandWorker { sender, co_signer, limits, retries_max: options.retries_max, merge_lock: Mutex::default() };
-        Ok(Self { worker: Arc::new(worker), permits: options.new_request_semaphore() })
+        Ok(Self { worker: Arc::new(worker), request_permits: options.new_request_semaphore() })
     }
 
     fn start_request(&self, request: Request, reference: Option<SettlementReference>) -> Settlement {
         let (reply, settlement) = Settlement::channel();
-        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        let permit = Arc::clone(&self.request_permits).try_acquire_owned();
         self.worker.sender.metrics.count_request(permit.is_ok());
         let Ok(permit) = permit else {
             reply.respond(Err(Unsettled::TooManyOpen), None);
@@ -141,7 +141,7 @@ impl CommandWorker {
         &self,
         request: &Request,
         reference: Option<SettlementReference>,
-    ) -> Result<(Settled, Option<PendingDelivery>), Unsettled> {
+    ) -> Result<(Settled, Option<PendingResultDelivery>), Unsettled> {
         let payment = request.payment().copied();
         let Request::Settle(Proposal { terms, allocations }) = request else {
             return Err(Unsettled::Unsupported("lock funds: commands draw on the free balance when they are applied"));
@@ -185,7 +185,7 @@ impl CommandWorker {
         &self,
         command: Command,
         reference: Option<SettlementReference>,
-    ) -> Result<(Outcome, Option<PendingDelivery>), Unsettled> {
+    ) -> Result<(Outcome, Option<PendingResultDelivery>), Unsettled> {
         let (context, head) = self.sender.client.context_and_head().await.map_err(Unsettled::Refused)?;
         let reference = reference.map(|reference| (self.sender.party(), reference));
         let prepared =

@@ -13,7 +13,7 @@ const DEFAULT_BATCH_SIZE: usize = 50;
 /// a busy ledger. On an idle ledger, the wait is shorter, because it is capped at half the transaction latency.
 const DEFAULT_LINGER: Duration = Duration::from_millis(10);
 /// The default time for which the `split` strategy collects requests before it plans how to settle them.
-const DEFAULT_GATHER_TIME: Duration = Duration::from_millis(20);
+const DEFAULT_REQUEST_COLLECTION_TIME: Duration = Duration::from_millis(20);
 /// The default number of positions that the `shards` and `p99` strategies maintain for each asset.
 const DEFAULT_POOL_SIZE: usize = 100;
 /// The default number of positions of one asset that triggers netting in the `bookkeeping` strategy.
@@ -129,7 +129,7 @@ impl FromStr for StrategyConfig {
         let config = match (name, numbers.as_slice()) {
             ("naive", []) => Self::Naive,
             ("serial", []) => Self::Serial,
-            ("split", []) => Self::Split { plan: None, gather: DEFAULT_GATHER_TIME },
+            ("split", []) => Self::Split { plan: None, gather: DEFAULT_REQUEST_COLLECTION_TIME },
             ("command", []) => Self::Command,
             ("batching", []) => Self::Batching { batch: DEFAULT_BATCH_SIZE, linger },
             ("batching", [batch]) => Self::Batching { batch: *batch, linger },

@@ -39,7 +39,7 @@ use tokio::time::{Instant, sleep_until};
 use super::attempt::{AttemptResult, TransactionDraft, TransactionSender};
 use super::funds::{Funds, Stock};
 use super::request::{PendingRequest, QueueKind, Unsettled};
-use super::selection::{InputSelector, Selection, SizedPool};
+use super::selection::{InputSelector, Selection, SizedPositionPool};
 use super::swapper::StrategyLimits;
 use super::window::CongestionWindow;
 use maintenance::wait_for_refresh;
@@ -51,16 +51,16 @@ const DEQUEUE_BATCH_SIZE_MAX: usize = 1_024;
 /// The lower bound on the batch size limit for requests that the `p99` strategy pays from its remainder position (the
 /// one large position outside its pool). Transactions that spend this position cannot run concurrently, so they rely on
 /// batching.
-const REMAINDER_BATCH_SIZE: usize = 50;
+const REMAINDER_QUEUE_BATCH_LIMIT_MIN: usize = 50;
 
 /// The rule for when to merge an asset's free positions. A merge is a separate transaction, so requests do not wait for
 /// it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MergePolicy {
     /// The number of free positions at which merging starts.
-    pub(super) threshold: usize,
+    pub(super) free_position_count_threshold: usize,
     /// The number of largest positions that are left unmerged.
-    pub(super) unmerged_count: usize,
+    pub(super) unmerged_position_count: usize,
 }
 
 /// The batching, concurrency, retry and refresh settings of a strategy's background task.
@@ -167,10 +167,10 @@ pub(super) struct Engine {
     pending_retries: FuturesUnordered<BoxFuture<'static, Vec<PendingRequest>>>,
     /// The assets that requests have paid or received. Only these are merged and rebalanced, because anyone can send
     /// the party other assets.
-    used_assets: BTreeMap<AssetType, AssetActivity>,
+    activity_by_asset: BTreeMap<AssetType, AssetActivity>,
     /// The assets that have a merge or split transaction in flight, each with the request queue that is waiting for
     /// that transaction, if any.
-    maintenance_in_flight: BTreeMap<AssetType, Option<QueueId>>,
+    assets_under_maintenance: BTreeMap<AssetType, Option<QueueId>>,
     /// The assets whose last merge or split failed. They are not merged or split again until the holdings are next read
     /// from the ledger.
     maintenance_suspended_assets: BTreeSet<AssetType>,
@@ -187,7 +187,7 @@ pub(super) struct Engine {
     /// The assets whose cached positions may be incomplete, for example because another process spent a position and
     /// created change. Each value is the `refresh_count` of the first holdings read that will bring the asset up to
     /// date.
-    stale_assets: BTreeMap<AssetType, u64>,
+    required_refresh_by_stale_asset: BTreeMap<AssetType, u64>,
     /// The error from the last read of the party's holdings, or `None` if that read succeeded.
     refresh_error: Option<Problem>,
     next_refresh_at: Instant,
@@ -223,8 +223,8 @@ impl Engine {
             in_flight_attempts: FuturesUnordered::new(),
             congestion_window: CongestionWindow::new(options.batch_size_max, options.in_flight_max),
             pending_retries: FuturesUnordered::new(),
-            used_assets: BTreeMap::new(),
-            maintenance_in_flight: BTreeMap::new(),
+            activity_by_asset: BTreeMap::new(),
+            assets_under_maintenance: BTreeMap::new(),
             maintenance_suspended_assets: BTreeSet::new(),
             priority_queue_id_by_asset: BTreeMap::new(),
             refunds_in_flight: BTreeMap::new(),
@@ -232,7 +232,7 @@ impl Engine {
             refresh_started_at: now,
             holdings_as_of: now,
             refresh_count: 0,
-            stale_assets: BTreeMap::new(),
+            required_refresh_by_stale_asset: BTreeMap::new(),
             refresh_error: None,
             next_refresh_at: now + options.refresh_interval,
             has_skipped_refresh: false,
@@ -287,20 +287,22 @@ impl Engine {
 
     /// Returns the engine's batching and concurrency limits for use by swaps, or `None` for the `naive` strategy, which
     /// cannot reserve funds.
-    pub(super) fn swap_limits(&self) -> Option<StrategyLimits> {
+    pub(super) fn swap_batching_limits(&self) -> Option<StrategyLimits> {
         let EngineOptions { batch_size_max: batch_max, linger, in_flight_max: open_max, retries_max, .. } =
             self.options;
         let open_max = match &self.selector {
-            InputSelector::IgnoreClaims => return None,
+            InputSelector::LargestIgnoringClaims => return None,
             InputSelector::AllPositions => 1,
-            InputSelector::Shards { target_count: target }
-            | InputSelector::Sized(SizedPool { target_count: target, .. }) => open_max.min(*target).max(1),
-            InputSelector::Bookkeeping => open_max,
+            InputSelector::EqualShards { target_shard_count: target }
+            | InputSelector::BestFitFromPool(SizedPositionPool { target_position_count: target, .. }) => {
+                open_max.min(*target).max(1)
+            }
+            InputSelector::NegativePositionUnderGrant => open_max,
         };
         Some(StrategyLimits {
             ledger_limits: self.limits,
             batch_size_max: batch_max,
-            linger,
+            batch_linger: linger,
             in_flight_max: open_max,
             retries_max,
         })
@@ -314,12 +316,12 @@ impl Engine {
     fn enqueue(&mut self, mut item: PendingRequest) {
         // Count one input for the party's own position. The `bookkeeping` strategy needs none, because it pays by
         // creating a negative position.
-        let own_inputs = usize::from(!matches!(self.selector, InputSelector::Bookkeeping));
+        let own_inputs = usize::from(!matches!(self.selector, InputSelector::NegativePositionUnderGrant));
         if item.request.allocations().count() + own_inputs > self.limits.inputs_max {
             return self.fail_request(item, Unsettled::Unsupported("consume this many allocations in one transaction"));
         }
         for (asset, _) in &item.required_funds {
-            self.used_assets.entry(*asset).or_default();
+            self.activity_by_asset.entry(*asset).or_default();
         }
         if self.has_skipped_refresh {
             self.begin_refresh();
@@ -341,7 +343,7 @@ impl Engine {
         queue.waiting_requests.push_back(item);
         // Do not dispatch a blocked queue, because the new request cannot overtake the first. The `p99` strategy is an
         // exception, because each request changes its estimate of request sizes.
-        if !queue.is_blocked || matches!(self.selector, InputSelector::Sized(_)) {
+        if !queue.is_blocked || matches!(self.selector, InputSelector::BestFitFromPool(_)) {
             self.dirty_queues.insert(id);
         }
     }
@@ -358,7 +360,7 @@ impl Engine {
 
     fn launch_transaction(&mut self, purpose: TransactionPurpose, items: Vec<PendingRequest>, selection: Selection) {
         let Selection { inputs: claim, grants, split_outputs, .. } = selection;
-        if self.claims_positions() {
+        if self.should_reserve_inputs() {
             self.funds.lock().claim(&claim);
         }
         self.spawn_attempt(
@@ -388,8 +390,8 @@ impl Engine {
         self.in_flight_attempts.push(attempt.boxed());
     }
 
-    const fn claims_positions(&self) -> bool {
-        !matches!(self.selector, InputSelector::IgnoreClaims)
+    const fn should_reserve_inputs(&self) -> bool {
+        !matches!(self.selector, InputSelector::LargestIgnoringClaims)
     }
 }
 

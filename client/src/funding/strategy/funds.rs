@@ -53,8 +53,8 @@ impl Stock {
 
 #[derive(Debug, Default)]
 struct AssetFunds {
-    free_positions: BTreeMap<PositionKey, LiveOutput>,
-    parked_positions: BTreeMap<PositionKey, LiveOutput>,
+    free_positions: BTreeMap<PositionSortKey, LiveOutput>,
+    positions_left_for_other_processes: BTreeMap<PositionSortKey, LiveOutput>,
     claimed_positions: BTreeMap<OutputId, LiveOutput>,
     free_sum: Total,
     claimed_sum: Total,
@@ -62,16 +62,16 @@ struct AssetFunds {
     /// that process.
     is_used_by_other_process: bool,
     /// The position most recently set aside as a spare for other processes with the same key.
-    spare_position: Option<PositionKey>,
+    spare_position: Option<PositionSortKey>,
     /// Whether to create an extra position to replace the spare position that was left for other processes. Set once a
     /// request has had to wait for funds.
     should_replace_spare: bool,
 }
 
 /// A sort key that orders positions by ascending quantity.
-type PositionKey = (Quantity, OutputId);
+type PositionSortKey = (Quantity, OutputId);
 
-fn position_key(position: &LiveOutput) -> PositionKey {
+fn position_sort_key(position: &LiveOutput) -> PositionSortKey {
     (quantity_of(position), position.id)
 }
 
@@ -84,7 +84,7 @@ pub(super) struct Funds {
     /// The asset of each position that is reserved for an in-flight transaction.
     claimed_positions_by_id: HashMap<OutputId, AssetType>,
     allocations: AllocatedFunds,
-    grants: BTreeMap<AssetType, LiveOutput>,
+    grants_by_asset: BTreeMap<AssetType, LiveOutput>,
     pending_refresh: Option<PendingRefresh>,
 }
 
@@ -95,19 +95,19 @@ pub(super) struct Funds {
 /// replaces the whole tree.
 #[derive(Debug, Default)]
 struct AllocatedFunds {
-    outputs: BTreeMap<OutputId, (AssetType, Quantity)>,
+    amounts_by_output_id: BTreeMap<OutputId, (AssetType, Quantity)>,
     totals_by_asset: BTreeMap<AssetType, Total>,
 }
 
 impl AllocatedFunds {
     fn insert(&mut self, id: OutputId, asset: AssetType, quantity: Quantity) {
-        if self.outputs.insert(id, (asset, quantity)).is_none() {
+        if self.amounts_by_output_id.insert(id, (asset, quantity)).is_none() {
             self.totals_by_asset.entry(asset).or_default().add(quantity);
         }
     }
 
     fn remove(&mut self, id: &OutputId) {
-        if let Some((asset, quantity)) = self.outputs.remove(id) {
+        if let Some((asset, quantity)) = self.amounts_by_output_id.remove(id) {
             self.totals_by_asset.entry(asset).or_default().subtract(quantity);
         }
     }
@@ -122,12 +122,12 @@ impl AllocatedFunds {
 #[derive(Debug)]
 struct PendingRefresh {
     /// The ids of the positions that were not reserved for any transaction when the read of the holdings started.
-    unclaimed_ids: BTreeSet<OutputId>,
+    unclaimed_position_ids: BTreeSet<OutputId>,
     /// The allocations that existed when the read of the party's holdings started, and have not been consumed since.
     allocations: AllocatedFunds,
     /// The ids of the outputs consumed since the read of the party's holdings started. The read may still report them
     /// as unspent.
-    consumed_ids: BTreeSet<OutputId>,
+    consumed_output_ids: BTreeSet<OutputId>,
 }
 
 impl Funds {
@@ -141,18 +141,18 @@ impl Funds {
                 {
                     let asset_funds = self.funds_by_asset.entry(held.asset).or_default();
                     asset_funds.free_positions.insert((held.quantity, output.id), *output);
-                    asset_funds.parked_positions.remove(&position_key(output));
+                    asset_funds.positions_left_for_other_processes.remove(&position_sort_key(output));
                     asset_funds.free_sum.add(held.quantity);
                 }
             }
             Contract::Grant(grant) => {
-                self.grants.insert(grant.asset, *output);
+                self.grants_by_asset.insert(grant.asset, *output);
             }
             Contract::Allocation(locked) => {
                 let before = self
                     .pending_refresh
                     .as_ref()
-                    .is_some_and(|refresh| refresh.allocations.outputs.contains_key(&output.id));
+                    .is_some_and(|refresh| refresh.allocations.amounts_by_output_id.contains_key(&output.id));
                 if !before {
                     self.allocations.insert(output.id, locked.asset, locked.quantity);
                 }
@@ -164,12 +164,14 @@ impl Funds {
     /// changes.
     pub(super) fn begin_refresh(&mut self) {
         self.abandon_refresh();
-        let parked_ids =
-            self.funds_by_asset.values().flat_map(|asset_funds| asset_funds.parked_positions.keys().map(|(_, id)| id));
+        let parked_ids = self
+            .funds_by_asset
+            .values()
+            .flat_map(|asset_funds| asset_funds.positions_left_for_other_processes.keys().map(|(_, id)| id));
         self.pending_refresh = Some(PendingRefresh {
-            unclaimed_ids: self.free_positions_by_id.keys().chain(parked_ids).copied().collect(),
+            unclaimed_position_ids: self.free_positions_by_id.keys().chain(parked_ids).copied().collect(),
             allocations: std::mem::take(&mut self.allocations),
-            consumed_ids: BTreeSet::new(),
+            consumed_output_ids: BTreeSet::new(),
         });
     }
 
@@ -177,7 +179,7 @@ impl Funds {
     pub(super) fn abandon_refresh(&mut self) {
         if let Some(refresh) = self.pending_refresh.take() {
             let new_allocations = std::mem::replace(&mut self.allocations, refresh.allocations);
-            for (id, (asset, quantity)) in new_allocations.outputs {
+            for (id, (asset, quantity)) in new_allocations.amounts_by_output_id {
                 self.allocations.insert(id, asset, quantity);
             }
         }
@@ -186,7 +188,8 @@ impl Funds {
     /// Applies the holdings that were reread from the ledger. Free positions that are missing from the result are
     /// removed, and unknown positions are added, because another process has spent or created them.
     pub(super) fn end_refresh(&mut self, unspent: &[LiveOutput]) {
-        let Some(PendingRefresh { unclaimed_ids: free, consumed_ids: consumed, .. }) = self.pending_refresh.take()
+        let Some(PendingRefresh { unclaimed_position_ids: free, consumed_output_ids: consumed, .. }) =
+            self.pending_refresh.take()
         else {
             return;
         };
@@ -195,9 +198,11 @@ impl Funds {
             self.remove_free_position(spent);
         }
         for asset_funds in self.funds_by_asset.values_mut() {
-            asset_funds.parked_positions.retain(|(_, id), _| unspent_ids.contains(id) || !free.contains(id));
+            asset_funds
+                .positions_left_for_other_processes
+                .retain(|(_, id), _| unspent_ids.contains(id) || !free.contains(id));
         }
-        self.grants.retain(|_, grant| unspent_ids.contains(&grant.id));
+        self.grants_by_asset.retain(|_, grant| unspent_ids.contains(&grant.id));
         for output in unspent.iter().filter(|output| !consumed.contains(&output.id)) {
             let Contract::Position(held) = &output.contract else {
                 self.insert(output);
@@ -210,29 +215,29 @@ impl Funds {
             }
             let asset_funds = self.funds_by_asset.entry(held.asset).or_default();
             if (asset_funds.is_used_by_other_process && held.quantity.is_positive())
-                || asset_funds.parked_positions.contains_key(&position_key(output))
+                || asset_funds.positions_left_for_other_processes.contains_key(&position_sort_key(output))
             {
-                asset_funds.parked_positions.insert(position_key(output), *output);
+                asset_funds.positions_left_for_other_processes.insert(position_sort_key(output), *output);
             } else {
                 self.insert(output);
             }
         }
     }
 
-    fn park_position(&mut self, position: &LiveOutput) {
+    fn leave_position_for_other_processes(&mut self, position: &LiveOutput) {
         if self.free_positions_by_id.contains_key(&position.id) && quantity_of(position).is_positive() {
             self.remove_free_position(&position.id);
             self.funds_by_asset
                 .entry(position.contract.asset())
                 .or_default()
-                .parked_positions
-                .insert(position_key(position), *position);
+                .positions_left_for_other_processes
+                .insert(position_sort_key(position), *position);
         }
     }
 
     /// Records that another process is spending this asset, and stops using the positions that it may spend: all free
     /// positions on the first call, and only the given positions on later calls.
-    pub(super) fn mark_shared(&mut self, asset: &AssetType, contended_positions: &[LiveOutput]) {
+    pub(super) fn mark_used_by_other_process(&mut self, asset: &AssetType, contended_positions: &[LiveOutput]) {
         let was_shared =
             std::mem::replace(&mut self.funds_by_asset.entry(*asset).or_default().is_used_by_other_process, true);
         let positions =
@@ -240,25 +245,31 @@ impl Funds {
         positions
             .iter()
             .filter(|position| position.contract.asset() == *asset)
-            .for_each(|position| self.park_position(position));
+            .for_each(|position| self.leave_position_for_other_processes(position));
     }
 
-    pub(super) fn mark_unshared(&mut self, asset: &AssetType) {
+    pub(super) fn mark_unused_by_other_processes(&mut self, asset: &AssetType) {
         self.funds_by_asset.entry(*asset).and_modify(|asset_funds| asset_funds.is_used_by_other_process = false);
-        self.unpark_smallest_positions(asset, usize::MAX);
+        self.reclaim_smallest_parked_positions(asset, usize::MAX);
     }
 
     /// Frees and returns up to `count` of the smallest positions that were left for other processes with the same key.
-    pub(super) fn unpark_smallest_positions(&mut self, asset: &AssetType, count: usize) -> Vec<LiveOutput> {
-        let positions: Vec<LiveOutput> = self.parked_positions(asset).take(count).copied().collect();
+    pub(super) fn reclaim_smallest_parked_positions(&mut self, asset: &AssetType, count: usize) -> Vec<LiveOutput> {
+        let positions: Vec<LiveOutput> = self.positions_left_for_other_processes(asset).take(count).copied().collect();
         positions.iter().for_each(|position| self.insert(position));
         positions
     }
 
     /// Returns the asset's positions that are left for other processes with the same key, in ascending order of
     /// quantity.
-    pub(super) fn parked_positions(&self, asset: &AssetType) -> Values<'_, PositionKey, LiveOutput> {
-        self.funds_by_asset.get(asset).map(|asset_funds| asset_funds.parked_positions.values()).unwrap_or_default()
+    pub(super) fn positions_left_for_other_processes(
+        &self,
+        asset: &AssetType,
+    ) -> Values<'_, PositionSortKey, LiveOutput> {
+        self.funds_by_asset
+            .get(asset)
+            .map(|asset_funds| asset_funds.positions_left_for_other_processes.values())
+            .unwrap_or_default()
     }
 
     /// Leaves one free position for other processes with the same key. The position must hold at most half of the
@@ -270,16 +281,16 @@ impl Funds {
         let largest =
             self.free_positions(asset).rev().find(|position| quantity_of(position).minor_units() <= total / 2);
         if let Some(spare) = largest.filter(|position| quantity_of(position).minor_units() >= average / 4).copied() {
-            self.park_position(&spare);
+            self.leave_position_for_other_processes(&spare);
             let asset_funds = self.funds_by_asset.entry(*asset).or_default();
-            (asset_funds.spare_position, asset_funds.should_replace_spare) = (Some(position_key(&spare)), false);
+            (asset_funds.spare_position, asset_funds.should_replace_spare) = (Some(position_sort_key(&spare)), false);
         }
     }
 
     pub(super) fn has_spare_position(&self, asset: &AssetType) -> bool {
-        self.funds_by_asset
-            .get(asset)
-            .is_some_and(|funds| funds.spare_position.is_some_and(|spare| funds.parked_positions.contains_key(&spare)))
+        self.funds_by_asset.get(asset).is_some_and(|funds| {
+            funds.spare_position.is_some_and(|spare| funds.positions_left_for_other_processes.contains_key(&spare))
+        })
     }
 
     /// Requests an extra position of this asset to replace the spare position that was left for other processes. Called
@@ -313,7 +324,7 @@ impl Funds {
     }
 
     pub(super) fn grant_for(&self, asset: &AssetType) -> Option<LiveOutput> {
-        self.grants.get(asset).copied()
+        self.grants_by_asset.get(asset).copied()
     }
 
     pub(super) fn asset_totals(&self, asset: &AssetType) -> Stock {
@@ -332,8 +343,9 @@ impl Funds {
     pub(super) fn totals_by_asset(&self) -> BTreeMap<AssetType, Stock> {
         let with_parked = |asset: &AssetType| {
             let mut stock = self.asset_totals(asset);
-            stock.free = self.parked_positions(asset).map(quantity_of).fold(stock.free, saturating_sum);
-            stock.free_positions += self.parked_positions(asset).len();
+            stock.free =
+                self.positions_left_for_other_processes(asset).map(quantity_of).fold(stock.free, saturating_sum);
+            stock.free_positions += self.positions_left_for_other_processes(asset).len();
             (*asset, stock)
         };
         self.funds_by_asset.keys().map(with_parked).filter(|(_, stock)| stock.positions() > 0).collect()
@@ -379,9 +391,9 @@ impl Funds {
             match &output.contract {
                 Contract::Position(held) => {
                     if !self.remove_claim(&output.id) {
-                        self.funds_by_asset
-                            .entry(held.asset)
-                            .and_modify(|funds| _ = funds.parked_positions.remove(&position_key(output)));
+                        self.funds_by_asset.entry(held.asset).and_modify(|funds| {
+                            _ = funds.positions_left_for_other_processes.remove(&position_sort_key(output))
+                        });
                         self.remove_free_position(&output.id);
                     }
                 }
@@ -389,7 +401,7 @@ impl Funds {
                 Contract::Grant(_) => {}
             }
             if let Some(refresh) = &mut self.pending_refresh {
-                refresh.consumed_ids.insert(output.id);
+                refresh.consumed_output_ids.insert(output.id);
             }
         }
     }

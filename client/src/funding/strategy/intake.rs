@@ -10,7 +10,7 @@ use super::attempt::TransactionSender;
 use super::engine::SharedFunds;
 use super::funds::Stock;
 use super::metrics::Metrics;
-use super::request::{PendingRequest, ReferencePair, Request, RequestGuard, Settlement, Unsettled};
+use super::request::{PendingRequest, ReferencePair, Request, RequestLifetimeGuard, Settlement, Unsettled};
 use super::swapper::{StrategyLimits, Swapper};
 use super::{Strategy, StrategyOptions};
 
@@ -22,11 +22,11 @@ pub(super) struct StrategyHandle {
     funds: SharedFunds,
     // The channel to the strategy's task. It is bounded in practice, because every request holds a semaphore permit
     // until it has a result.
-    requests: mpsc::UnboundedSender<PendingRequest>,
-    permits: Arc<Semaphore>,
+    request_sender: mpsc::UnboundedSender<PendingRequest>,
+    request_permits: Arc<Semaphore>,
     /// The strategy's batching and concurrency limits for swaps. If the strategy does not support swaps, contains the
     /// message for the `Unsupported` error.
-    swap_limits: Result<StrategyLimits, &'static str>,
+    swap_batching_limits: Result<StrategyLimits, &'static str>,
 }
 
 impl StrategyHandle {
@@ -39,19 +39,25 @@ impl StrategyHandle {
     ) -> (Self, mpsc::UnboundedReceiver<PendingRequest>) {
         let (requests, arrivals) = mpsc::unbounded_channel();
         (
-            Self { sender, funds, requests, permits: options.new_request_semaphore(), swap_limits: pacing },
+            Self {
+                sender,
+                funds,
+                request_sender: requests,
+                request_permits: options.new_request_semaphore(),
+                swap_batching_limits: pacing,
+            },
             arrivals,
         )
     }
 
     fn start_request(&self, request: Request, [reference, second]: [Option<SettlementReference>; 2]) -> Settlement {
-        let (item, settlement) = PendingRequest::new(request, reference, &self.sender, &self.permits);
+        let (item, settlement) = PendingRequest::new(request, reference, &self.sender, &self.request_permits);
         self.sender.metrics.count_request(item.is_some());
         if let Some(mut item) = item {
             item.second_reference = second;
             // Ignore a send error. If the strategy's task has stopped, the request is dropped, which resolves its
             // future with an error.
-            let _sent = self.requests.send(item);
+            let _sent = self.request_sender.send(item);
         }
         settlement
     }
@@ -71,14 +77,14 @@ impl Strategy for StrategyHandle {
     }
 
     fn swapper(&self) -> Result<Swapper, Unsettled> {
-        let swap_limits = self.swap_limits.map_err(Unsettled::Unsupported)?;
-        let (sender, permits) = (Arc::clone(&self.sender), Arc::clone(&self.permits));
+        let swap_limits = self.swap_batching_limits.map_err(Unsettled::Unsupported)?;
+        let (sender, permits) = (Arc::clone(&self.sender), Arc::clone(&self.request_permits));
         Ok(Swapper {
             sender,
-            request_sender: self.requests.clone(),
+            request_sender: self.request_sender.clone(),
             request_permits: permits,
             limits: swap_limits,
-            should_limit_reservations: false,
+            should_limit_reserved_funds: false,
         })
     }
 
@@ -95,17 +101,17 @@ impl Swapper {
     /// Accepts a request like [`Strategy::settle_as`], but the request can commit only before `not_after`. `guard` is
     /// dropped when the request finishes. After a failure, the caller must look up the reference to detect a duplicate
     /// request.
-    pub(crate) fn settle_until(
+    pub(crate) fn settle_with_deadline(
         &self,
         request: Request,
         reference: Option<SettlementReference>,
         not_after: Option<LogTime>,
-        guard: Option<RequestGuard>,
+        guard: Option<RequestLifetimeGuard>,
     ) -> Settlement {
         let (item, settlement) = PendingRequest::new(request, reference, &self.sender, &self.request_permits);
         self.sender.metrics.count_request(item.is_some());
         if let Some(mut item) = item {
-            (item.not_after, item.guard, item.caller_checks_duplicates) = (not_after, guard, true);
+            (item.not_after, item.lifetime_guard, item.caller_checks_duplicates) = (not_after, guard, true);
             let _sent = self.request_sender.send(item);
         }
         settlement

@@ -46,7 +46,7 @@ pub struct JointSwaps {
     parties: Arc<JointSwapParties>,
     // The channel to the batching task. It is bounded in practice, because every swap holds a semaphore permit until it
     // has a result.
-    swaps: mpsc::UnboundedSender<JointSwap>,
+    swap_sender: mpsc::UnboundedSender<JointSwap>,
 }
 
 /// The reason why a swap that was submitted to [`JointSwaps`] did not settle.
@@ -69,7 +69,9 @@ impl Future for JointSettlement {
     type Output = Result<Settled, JointFault>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.poll_with_cause(context).map(|(result, party)| result.map_err(|reason| JointFault { party, reason }))
+        self.0
+            .poll_result_and_party_at_fault(context)
+            .map(|(result, party)| result.map_err(|reason| JointFault { party, reason }))
     }
 }
 
@@ -120,7 +122,7 @@ impl JointSwaps {
         let pacing = swappers.iter().fold(first.limits, |all, Swapper { limits: pacing, .. }| StrategyLimits {
             ledger_limits: all.ledger_limits,
             batch_size_max: all.batch_size_max.min(pacing.batch_size_max),
-            linger: all.linger.min(pacing.linger),
+            batch_linger: all.batch_linger.min(pacing.batch_linger),
             in_flight_max: all.in_flight_max.min(pacing.in_flight_max),
             retries_max: all.retries_max.min(pacing.retries_max),
         });
@@ -133,7 +135,7 @@ impl JointSwaps {
             congestion_window: CongestionWindow::new(pacing.batch_size_max, pacing.in_flight_max),
         };
         drop(seams::tasks::spawn(queue.run(arrivals)));
-        Ok(Self { parties, swaps })
+        Ok(Self { parties, swap_sender: swaps })
     }
 
     /// Accepts a swap, as [`super::Strategy::settle_as`] accepts a request. Every payer, and every party with a
@@ -147,7 +149,7 @@ impl JointSwaps {
                 let (arrived_at, batch_max) = (Instant::now(), self.parties.batching_limits.batch_size_max);
                 // Ignore a send error. If the batching task has stopped, the swap is dropped, which resolves its future
                 // with an error.
-                let _sent = self.swaps.send(JointSwap {
+                let _sent = self.swap_sender.send(JointSwap {
                     terms,
                     references,
                     required_funds: needs,
@@ -223,7 +225,7 @@ impl JointSwapParties {
                 None
             };
             drop(swap.permit);
-            swap.reply.fail_with_cause(party, reason);
+            swap.reply.fail_with_party_at_fault(party, reason);
         });
     }
 }
@@ -278,7 +280,7 @@ impl SwapBatcher {
         Some(
             first.arrived_at
                 + self.congestion_window.linger_time(
-                    self.parties.batching_limits.linger,
+                    self.parties.batching_limits.batch_linger,
                     open,
                     self.waiting_swaps.len(),
                     now,

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::attempt::may_succeed_later;
 use super::joint::{JointFault, party_at_fault};
-use super::outbox::PendingDelivery;
+use super::outbox::PendingResultDelivery;
 use super::request::{Settled, Settlement, Unsettled};
 use super::reservation::{FundsReservation, RequiredFunds};
 use super::swapper::{Swapper, outcome_to_result};
@@ -70,11 +70,11 @@ pub async fn settle_netted(mut swappers: Vec<Swapper>, trades: Vec<NettedTrade>)
                     reason.idempotency_keys_to_check(references, running.trades.iter().map(|trade| &trade.terms));
                 let (code, reason) =
                     (reason.code(), reason.check_for_duplicate(&running.submitting_swapper.sender.client, keys).await);
-                reply.fail_with_cause(party.filter(|_| reason.code() == code), reason);
+                reply.fail_with_party_at_fault(party.filter(|_| reason.code() == code), reason);
             }
         }
     }));
-    let (result, party) = std::future::poll_fn(|context| settlement.poll_with_cause(context)).await;
+    let (result, party) = std::future::poll_fn(|context| settlement.poll_result_and_party_at_fault(context)).await;
     result.map_err(|reason| NettingFault { trade: netting.trade_at_fault(&reason), party, reason })
 }
 
@@ -138,7 +138,7 @@ impl NettedSettlement {
 
     /// Settles the netted trades. Retries if another transaction spent an input first, if the transaction expired, or
     /// if its expiry time or observed head was outdated.
-    async fn settle(&self) -> Result<(Settled, Option<PendingDelivery>), JointFault> {
+    async fn settle(&self) -> Result<(Settled, Option<PendingResultDelivery>), JointFault> {
         let (mut retries, mut rebuilds) = (0, RebuildCounter::default());
         loop {
             let fault = match self.try_settle(&mut rebuilds).await {
@@ -164,7 +164,7 @@ impl NettedSettlement {
     async fn try_settle(
         &self,
         rebuilds: &mut RebuildCounter,
-    ) -> Result<Option<(Settled, Option<PendingDelivery>)>, JointFault> {
+    ) -> Result<Option<(Settled, Option<PendingResultDelivery>)>, JointFault> {
         let mut reservations = Vec::with_capacity(self.participants.len());
         let built = match self.reserve_funds(&mut reservations).await {
             Ok(()) => self.build_and_sign(&reservations).await,
@@ -182,15 +182,15 @@ impl NettedSettlement {
         let signers: Vec<_> =
             self.participants.iter().map(|(swapper, _)| Arc::clone(&swapper.sender.owner.signer)).collect();
         let (mut outcome, mut delivery) = self.submitting_swapper.sender.send_with_signers(&signers, signed, 1).await;
-        if let Some(token) = outcome.token_awaiting_signature().cloned() {
+        if let Some(token) = outcome.resolution_token_if_unauthorised().cloned() {
             for (reservation, (swapper, _)) in std::mem::take(&mut reservations).into_iter().zip(&self.participants) {
-                swapper.abandon(reservation).await;
+                swapper.abandon_reservation(reservation).await;
             }
-            (outcome, delivery) = self.submitting_swapper.sender.await_other_signer(&token, 1).await;
+            (outcome, delivery) = self.submitting_swapper.sender.await_counterparty_submission(&token, 1).await;
         }
         let party = outcome.rejection().and_then(|rejection| party_at_fault(rejection, &reservations));
         for (reservation, (swapper, _)) in reservations.into_iter().zip(&self.participants) {
-            reservation.conclude(&swapper.sender, &body, outcome.clone()).await;
+            reservation.finish_with_outcome(&swapper.sender, &body, outcome.clone()).await;
         }
         if rebuilds.should_rebuild(&self.submitting_swapper.sender.client, &outcome) {
             return Ok(None);
@@ -225,7 +225,7 @@ impl NettedSettlement {
                 transaction.reference(*party, reference.clone());
             }
         }
-        for FundsReservation { funds, .. } in reservations {
+        for FundsReservation { funding_draft: funds, .. } in reservations {
             transaction.spend_all(&funds.claimed_positions);
             for grant in &funds.grants {
                 transaction.under_grant(grant);

@@ -7,8 +7,8 @@
 //! 1. A transaction is on disk before it is sent.
 //! 2. A refused transaction is removed from disk before the refusal is reported.
 //! 3. A committed transaction is removed asynchronously after every caller has dropped its result
-//!    ([`PendingDelivery`]). A rejected transaction is removed asynchronously after its outcome is known. If either is
-//!    still stored after a crash, resending it is safe, because the same bytes commit at most once.
+//!    ([`PendingResultDelivery`]). A rejected transaction is removed asynchronously after its outcome is known. If
+//!    either is still stored after a crash, resending it is safe, because the same bytes commit at most once.
 
 mod disk;
 
@@ -72,9 +72,9 @@ struct OutboxInner {
     /// The ids of the transactions that a previous process left in the outbox, and whose outcomes the application has
     /// not yet received. Set when the first strategy is opened. All other stored transactions are in flight in this
     /// process.
-    inherited_transactions: OnceCell<BTreeSet<TransactionId>>,
+    transactions_from_previous_process: OnceCell<BTreeSet<TransactionId>>,
     /// The transactions whose outcomes [`Outbox::recover`] has reported; `None` if it was never called.
-    reported_transactions: Mutex<Option<BTreeSet<TransactionId>>>,
+    transactions_reported_by_recovery: Mutex<Option<BTreeSet<TransactionId>>>,
 }
 
 /// The changes waiting for the writer thread. The queue is bounded, because each in-flight transaction has at most one
@@ -90,7 +90,7 @@ struct OutboxQueue {
 /// If the process exits earlier, the next process finds the transaction. Once no waiters remain, dropping the guard
 /// schedules the removal.
 #[derive(Debug)]
-pub(super) struct PendingDelivery {
+pub(super) struct PendingResultDelivery {
     /// The outbox that stores the transaction. The reference is weak, so that holding a result does not keep the
     /// outbox's directory locked.
     outbox: Weak<OutboxInner>,
@@ -99,14 +99,14 @@ pub(super) struct PendingDelivery {
     waiter_count: AtomicUsize,
 }
 
-impl PendingDelivery {
+impl PendingResultDelivery {
     /// Records that one waiter has dropped the result or does not need it.
     pub(super) fn release_waiter(&self) {
         self.waiter_count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Drop for PendingDelivery {
+impl Drop for PendingResultDelivery {
     fn drop(&mut self) {
         if *self.waiter_count.get_mut() == 0
             && let Some(shared) = self.outbox.upgrade()
@@ -152,8 +152,8 @@ impl Outbox {
             disk: Box::new(disk),
             queue: Mutex::default(),
             files: Mutex::default(),
-            inherited_transactions: OnceCell::new(),
-            reported_transactions: Mutex::default(),
+            transactions_from_previous_process: OnceCell::new(),
+            transactions_reported_by_recovery: Mutex::default(),
         };
         Self { inner: Arc::new(shared) }
     }
@@ -176,9 +176,9 @@ impl Outbox {
 
     /// Removes a committed transaction once `waiters` callers have received and dropped its result. Must be called on a
     /// tokio runtime.
-    pub(super) fn remove_after_delivery(&self, transaction: &TransactionId, waiters: usize) -> PendingDelivery {
+    pub(super) fn remove_after_delivery(&self, transaction: &TransactionId, waiters: usize) -> PendingResultDelivery {
         let (outbox, waiters) = (Arc::downgrade(&self.inner), AtomicUsize::new(waiters));
-        PendingDelivery { outbox, transaction: *transaction, runtime: Handle::current(), waiter_count: waiters }
+        PendingResultDelivery { outbox, transaction: *transaction, runtime: Handle::current(), waiter_count: waiters }
     }
 
     /// Durably removes a transaction, so that no later process can find and send it. Must be called on a tokio runtime.
@@ -212,9 +212,9 @@ impl Outbox {
     pub async fn recover(&self, client: &Client) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
         // Record first that recovery was requested. Even if this call is cancelled, opening a strategy then removes
         // only the transactions whose outcomes the application has received.
-        self.inner.mark_reported([]);
+        self.inner.mark_outcomes_reported([]);
         let found = self.resolve_stored(client).await?;
-        self.inner.mark_reported(resolved_ids(&found));
+        self.inner.mark_outcomes_reported(resolved_ids(&found));
         Ok(found)
     }
 
@@ -233,11 +233,11 @@ impl Outbox {
         let stored = stored.await;
         let mut stored =
             stored.map_err(|stopped| outbox_fault(&self.inner.directory, io::Error::other(stopped), true))??;
-        if let Some(earlier) = self.inner.inherited_transactions.get() {
+        if let Some(earlier) = self.inner.transactions_from_previous_process.get() {
             stored.retain(|transaction| earlier.contains(&transaction.id()));
         }
         let resolutions = stream::iter(stored).map(|transaction| async move {
-            let outcome = client.resolve_recovered(&Unresolved::from_transaction(&transaction)).await;
+            let outcome = client.resolve_recovered_transaction(&Unresolved::from_transaction(&transaction)).await;
             (transaction, outcome)
         });
         Ok(resolutions.buffered(RECOVERY_CONCURRENCY).collect().await)
@@ -250,7 +250,7 @@ impl Outbox {
         let mut found = Vec::new();
         let recovery = async {
             found = self.resolve_stored(client).await?;
-            let reported_ids = self.inner.reported_transactions.lock().clone();
+            let reported_ids = self.inner.transactions_reported_by_recovery.lock().clone();
             let is_done =
                 |id: &TransactionId| reported_ids.as_ref().is_none_or(|reported_ids| reported_ids.contains(id));
             let done: BTreeSet<TransactionId> = resolved_ids(&found).filter(is_done).collect();
@@ -260,7 +260,7 @@ impl Outbox {
                 found.iter().map(|(transaction, _)| transaction.id()).filter(|id| !done.contains(id)).collect(),
             )
         };
-        self.inner.inherited_transactions.get_or_try_init(|| recovery).await?;
+        self.inner.transactions_from_previous_process.get_or_try_init(|| recovery).await?;
         Ok(found)
     }
 
@@ -279,7 +279,7 @@ impl Outbox {
             std::mem::replace(&mut queue.is_writer_running, true)
         };
         if !was_running {
-            let writer = WriterGuard { outbox: Arc::clone(&self.inner), is_finished: false };
+            let writer = WriterThreadGuard { outbox: Arc::clone(&self.inner), is_finished: false };
             self.inner.disk.execute(runtime, Box::new(move || writer.run()));
         }
     }
@@ -291,12 +291,12 @@ fn resolved_ids(found: &[(SignedTransaction, Outcome)]) -> impl Iterator<Item = 
 
 /// A guard held by the outbox's writer thread. Dropping it clears `is_writer_running`, even if the runtime shuts down
 /// before the thread has started.
-struct WriterGuard {
+struct WriterThreadGuard {
     outbox: Arc<OutboxInner>,
     is_finished: bool,
 }
 
-impl WriterGuard {
+impl WriterThreadGuard {
     /// Applies the queued changes, in groups, until the queue is empty.
     fn run(mut self) {
         loop {
@@ -314,7 +314,7 @@ impl WriterGuard {
     }
 }
 
-impl Drop for WriterGuard {
+impl Drop for WriterThreadGuard {
     fn drop(&mut self) {
         if !self.is_finished {
             let mut queue = self.outbox.lock_queue();
@@ -327,8 +327,8 @@ impl Drop for WriterGuard {
 }
 
 impl OutboxInner {
-    fn mark_reported(&self, received: impl IntoIterator<Item = TransactionId>) {
-        self.reported_transactions.lock().get_or_insert_default().extend(received);
+    fn mark_outcomes_reported(&self, received: impl IntoIterator<Item = TransactionId>) {
+        self.transactions_reported_by_recovery.lock().get_or_insert_default().extend(received);
     }
 
     fn lock_queue(&self) -> MutexGuard<'_, OutboxQueue> {
@@ -529,7 +529,7 @@ mod tests {
         let transactions = signed_transactions(5).await;
         // Pretend that the writer thread is busy, so that all five transactions are queued before any is written.
         outbox.inner.lock_queue().is_writer_running = true;
-        let writer = WriterGuard { outbox: Arc::clone(&outbox.inner), is_finished: false };
+        let writer = WriterThreadGuard { outbox: Arc::clone(&outbox.inner), is_finished: false };
         let (stored, ()) = tokio::join!(join_all(transactions.iter().map(|one| outbox.keep(one))), async {
             tokio::task::spawn_blocking(move || writer.run()).await.unwrap();
         });

@@ -37,7 +37,7 @@ impl SplitPlan {
         let mut best: Option<(Duration, usize, Self)> = None;
         for batch in 1..=bounds.batch_max.min(settlements).max(1) {
             let leaves = settlements.div_ceil(batch).max(1);
-            for fan_outs in candidate_trees(leaves, bounds.fan_out_max.max(2)) {
+            for fan_outs in candidate_split_tree_fan_outs(leaves, bounds.fan_out_max.max(2)) {
                 let plan = Self { fan_outs, batch };
                 let transactions = plan.transactions(settlements);
                 let predicted_duration = plan.predict(settlements, model);
@@ -124,7 +124,7 @@ pub(super) const fn even_share(total: usize, parts: usize, index: usize) -> usiz
 
 /// Returns the fan-outs of the split trees to evaluate: an empty tree (no splits), and the two shallowest uniform trees
 /// that produce `leaves` positions without exceeding `fan_out_max`.
-fn candidate_trees(leaves: usize, fan_out_max: usize) -> Vec<Vec<usize>> {
+fn candidate_split_tree_fan_outs(leaves: usize, fan_out_max: usize) -> Vec<Vec<usize>> {
     let mut trees = vec![Vec::new()];
     if leaves == 1 {
         return trees;

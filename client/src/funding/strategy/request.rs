@@ -15,7 +15,7 @@ use proto::problem::Retry;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::attempt::TransactionSender;
-use super::outbox::PendingDelivery;
+use super::outbox::PendingResultDelivery;
 use super::reservation::{FundsReservation, ReservationRequest};
 use crate::connection::client::{Client, IdempotencyKeys};
 use crate::connection::rebuild::REBUILDS_MAX;
@@ -93,7 +93,7 @@ impl Kept {
 }
 
 #[derive(Debug)]
-struct OutboxRetentionGuard(Arc<PendingDelivery>);
+struct OutboxRetentionGuard(Arc<PendingResultDelivery>);
 
 impl Drop for OutboxRetentionGuard {
     fn drop(&mut self) {
@@ -112,7 +112,7 @@ impl Unsettled {
         terms: impl IntoIterator<Item = &'a Terms>,
     ) -> IdempotencyKeys {
         if let Self::Rejected(rejection) = self {
-            IdempotencyKeys::after_rejection(rejection, references)
+            IdempotencyKeys::for_rejection(rejection, references)
         } else if matches!(self, Self::Shortage(_)) {
             IdempotencyKeys::new(references, terms)
         } else {
@@ -145,14 +145,14 @@ impl Unsettled {
 #[derive(Debug)]
 pub(super) struct RequestResult {
     outcome: Result<Settled, Unsettled>,
-    pending_delivery: Option<Arc<PendingDelivery>>,
+    pending_result_delivery: Option<Arc<PendingResultDelivery>>,
     /// The party that caused a multi-party swap or netted settlement to fail, if a single party did.
     party_at_fault: Option<Party>,
 }
 
 impl RequestResult {
     fn into_result(self) -> Result<Settled, Unsettled> {
-        let hold = self.pending_delivery.map(|delivery| Arc::new(OutboxRetentionGuard(delivery)));
+        let hold = self.pending_result_delivery.map(|delivery| Arc::new(OutboxRetentionGuard(delivery)));
         self.outcome.map(|settled| Settled { kept: Kept { _retention_guard: hold, ..settled.kept }, ..settled })
     }
 }
@@ -164,12 +164,12 @@ pub(super) struct ResultSender(oneshot::Sender<RequestResult>);
 impl ResultSender {
     /// Sends the result. If the receiver has been dropped, deliberately or by cancellation, a committed transaction
     /// stays in the outbox.
-    pub(super) fn respond(self, outcome: Result<Settled, Unsettled>, delivery: Option<Arc<PendingDelivery>>) {
-        drop(self.0.send(RequestResult { outcome, pending_delivery: delivery, party_at_fault: None }));
+    pub(super) fn respond(self, outcome: Result<Settled, Unsettled>, delivery: Option<Arc<PendingResultDelivery>>) {
+        drop(self.0.send(RequestResult { outcome, pending_result_delivery: delivery, party_at_fault: None }));
     }
 
-    pub(super) fn fail_with_cause(self, cause: Option<Party>, fault: Unsettled) {
-        drop(self.0.send(RequestResult { outcome: Err(fault), pending_delivery: None, party_at_fault: cause }));
+    pub(super) fn fail_with_party_at_fault(self, cause: Option<Party>, fault: Unsettled) {
+        drop(self.0.send(RequestResult { outcome: Err(fault), pending_result_delivery: None, party_at_fault: cause }));
     }
 }
 
@@ -184,8 +184,9 @@ impl Settlement {
         (ResultSender(reply), Self(outcome))
     }
 
-    /// Polls for the result and for the party that caused a failure, as given to [`ResultSender::fail_with_cause`].
-    pub(super) fn poll_with_cause(
+    /// Polls for the result and for the party that caused a failure, as given to
+    /// [`ResultSender::fail_with_party_at_fault`].
+    pub(super) fn poll_result_and_party_at_fault(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<(Result<Settled, Unsettled>, Option<Party>)> {
@@ -203,7 +204,7 @@ impl Future for Settlement {
     type Output = Result<Settled, Unsettled>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.poll_with_cause(context).map(|(result, _)| result)
+        self.poll_result_and_party_at_fault(context).map(|(result, _)| result)
     }
 }
 
@@ -312,7 +313,7 @@ pub(super) enum QueueKind {
     Main,
     /// The queue for requests that the `p99` strategy pays from its one large position instead of from its pool of
     /// smaller positions.
-    Remainder,
+    PaidFromRemainderPosition,
     /// The queue for requests to reserve funds for swaps.
     Reservations,
 }
@@ -328,7 +329,7 @@ enum Requester {
 
 /// A caller-supplied guard that is dropped when its request finishes, even if the caller no longer waits for the
 /// result.
-pub(crate) type RequestGuard = Box<dyn Send + Sync>;
+pub(crate) type RequestLifetimeGuard = Box<dyn Send + Sync>;
 
 /// An accepted request that has no result yet, with its funding needs and retry state.
 pub(super) struct PendingRequest {
@@ -337,7 +338,7 @@ pub(super) struct PendingRequest {
     pub(super) second_reference: Option<SettlementReference>,
     /// The latest expiry time that any transaction containing this request may have.
     pub(super) not_after: Option<LogTime>,
-    pub(super) guard: Option<RequestGuard>,
+    pub(super) lifetime_guard: Option<RequestLifetimeGuard>,
     /// Whether this request's references have been looked up on the ledger to check that it is not a duplicate. The
     /// lookup runs after another request turns out to be a duplicate.
     pub(super) is_checked_for_duplicate: bool,
@@ -401,7 +402,7 @@ impl PendingRequest {
                         reference,
                         second_reference: None,
                         not_after: None,
-                        guard: None,
+                        lifetime_guard: None,
                         is_checked_for_duplicate: false,
                         caller_checks_duplicates: false,
                         legs_to_fund: legs,
@@ -436,7 +437,7 @@ impl PendingRequest {
             reference: None,
             second_reference: None,
             not_after: None,
-            guard: None,
+            lifetime_guard: None,
             is_checked_for_duplicate: false,
             caller_checks_duplicates: false,
             legs_to_fund: Vec::new(),
@@ -524,7 +525,7 @@ impl PendingRequest {
         batch: u64,
         log_time: Option<LogTime>,
         locked: &mut impl Iterator<Item = LiveOutput>,
-        delivery: Option<Arc<PendingDelivery>>,
+        delivery: Option<Arc<PendingResultDelivery>>,
     ) {
         let proposal = match self.request {
             Request::Propose { terms, .. } => {

@@ -39,12 +39,12 @@ pub(super) enum ClaimMode {
 pub(super) type ReservationCompletion = (AttemptResult, oneshot::Sender<()>);
 
 /// Funds that are reserved for one transaction. Dropping the reservation releases the funds, so hold it for as long as
-/// a signed transaction can spend them. Only [`super::Swapper::abandon`] releases them earlier.
+/// a signed transaction can spend them. Only [`super::Swapper::abandon_reservation`] releases them earlier.
 #[derive(Debug)]
 pub(crate) struct FundsReservation {
     /// A draft transaction with the reserved positions and grants, and the new positions into which the change is
     /// split.
-    pub(super) funds: TransactionDraft,
+    pub(super) funding_draft: TransactionDraft,
     /// The indices of the swaps that the reservation pays for, in ascending order. Always starts with 0.
     pub(super) funded_swap_indices: Vec<usize>,
     pub(super) result_sender: oneshot::Sender<ReservationCompletion>,
@@ -56,18 +56,18 @@ impl FundsReservation {
 
     /// Adds the reserved positions to `transaction` as inputs, and references the reserved grants.
     pub(crate) fn add_to(&self, transaction: &mut TransactionBuilder) {
-        transaction.spend_all(&self.funds.claimed_positions);
-        self.funds.grants.iter().for_each(|grant| _ = transaction.under_grant(grant));
+        transaction.spend_all(&self.funding_draft.claimed_positions);
+        self.funding_draft.grants.iter().for_each(|grant| _ = transaction.under_grant(grant));
     }
 
     /// Ends the reservation and applies the outcome of a two-transaction atomic group to the strategy's funds. In the
     /// group, `first` spends the reserved funds, and the second transaction spends output 0 of `first`.
-    pub(crate) async fn conclude_atomic_pair(self, owner: &Swapper, first: &Body, mut outcome: Outcome) {
+    pub(crate) async fn finish_with_atomic_group_outcome(self, owner: &Swapper, first: &Body, mut outcome: Outcome) {
         if let Outcome::Committed { record, .. } = &mut outcome {
             (record.transaction, record.sequence) =
                 (first.id(), Sequence::new(record.sequence.get().saturating_sub(1)));
         }
-        let mut result = owner.sender.interpret_outcome(&self.funds, first, outcome);
+        let mut result = owner.sender.interpret_outcome(&self.funding_draft, first, outcome);
         if let AttemptResult::Committed { own_positions, .. } = &mut result {
             own_positions.retain(|output| output.origin.index > 0);
         }
@@ -80,8 +80,8 @@ impl FundsReservation {
     }
 
     /// Ends the reservation with its transaction's outcome, and waits until the strategy's funds reflect that outcome.
-    pub(super) async fn conclude(self, owner: &TransactionSender, body: &Body, outcome: Outcome) {
-        let result = owner.interpret_outcome(&self.funds, body, outcome);
+    pub(super) async fn finish_with_outcome(self, owner: &TransactionSender, body: &Body, outcome: Outcome) {
+        let result = owner.interpret_outcome(&self.funding_draft, body, outcome);
         self.report_result(result).await;
     }
 

@@ -13,7 +13,7 @@ use seams::saturating;
 
 use super::funds::{Funds, quantity_of, saturating_difference, saturating_sum};
 use super::request::{PendingRequest, QueueKind};
-use super::sizes::SizeEstimate;
+use super::sizes::RequestSizeEstimate;
 use crate::connection::holdings::{MergePlan, skip_overflowing};
 use crate::transaction::faults::Shortage;
 
@@ -31,25 +31,26 @@ pub(super) enum InputSelector {
     /// Selects all positions of the asset, so that every payment also merges them.
     AllPositions,
     /// Selects the largest positions, even if another transaction is using them.
-    IgnoreClaims,
+    LargestIgnoringClaims,
     /// Divides the funds into about `target_count` positions of similar size, and selects one of them for each
     /// transaction.
-    Shards {
+    EqualShards {
         /// The number of positions that the pool should contain.
-        target_count: usize,
+        target_shard_count: usize,
     },
     /// Selects the smallest sufficient position from a pool in which each position holds one to two times the p99
     /// request size. Larger requests are paid from a single position that holds the remaining funds.
-    Sized(SizedPool),
+    BestFitFromPool(SizedPositionPool),
     /// Selects no positions, and instead creates a negative position under a grant.
-    Bookkeeping,
+    NegativePositionUnderGrant,
 }
 
-/// The state of [`InputSelector::Sized`], which maintains a pool of positions whose sizes match recent requests.
+/// The state of [`InputSelector::BestFitFromPool`], which maintains a pool of positions whose sizes match recent
+/// requests.
 #[derive(Debug)]
-pub(super) struct SizedPool {
-    pub(super) target_count: usize,
-    pub(super) size_estimate: SizeEstimate,
+pub(super) struct SizedPositionPool {
+    pub(super) target_position_count: usize,
+    pub(super) request_size_estimate: RequestSizeEstimate,
 }
 
 /// The amount of each asset that one request or swap needs.
@@ -91,11 +92,11 @@ pub(super) struct Selection {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SelectionFailure {
     /// The funds are reserved for transactions in flight, so the request must wait until they are released.
-    Wait,
+    WaitForReservedFunds,
     /// The funds are too fragmented for one transaction, so this merge must be sent first.
-    Merge(Selection),
+    NeedsMerge(Selection),
     /// A position of exactly `amount` must first be split off, to pay for the first `request_count` requests.
-    Split { asset: AssetType, amount: Quantity, request_count: usize },
+    NeedsSplit { asset: AssetType, amount: Quantity, request_count: usize },
     /// The first request cannot be paid.
     InsufficientFunds(Shortage),
     /// No pooled position can pay the first request. The request must move to the remainder queue, which is paid from
@@ -106,26 +107,33 @@ pub(super) enum SelectionFailure {
 }
 
 impl InputSelector {
-    /// Chooses the queue for a request. [`Self::Sized`] also adds the request's amount to its estimate of request
-    /// sizes.
+    /// Chooses the queue for a request. [`Self::BestFitFromPool`] also adds the request's amount to its estimate of
+    /// request sizes.
     pub(super) fn choose_queue(&mut self, request: &PendingRequest) -> QueueKind {
         if let Some((reservation, _)) = request.reservation_request() {
-            if let Self::Sized(pool) = self {
+            if let Self::BestFitFromPool(pool) = self {
                 reservation
                     .funds_per_swap
                     .iter()
                     .filter_map(|needs| needs.first())
-                    .for_each(|(_, size)| pool.size_estimate.observe(*size));
+                    .for_each(|(_, size)| pool.request_size_estimate.observe(*size));
             }
             return QueueKind::Reservations;
         }
         match self {
-            Self::Sized(pool) => {
+            Self::BestFitFromPool(pool) => {
                 let size = request.first_required_quantity();
-                pool.size_estimate.observe(size);
-                if size <= pool.size_estimate.position_size_max() { QueueKind::Main } else { QueueKind::Remainder }
+                pool.request_size_estimate.observe(size);
+                if size <= pool.request_size_estimate.position_size_max() {
+                    QueueKind::Main
+                } else {
+                    QueueKind::PaidFromRemainderPosition
+                }
             }
-            Self::AllPositions | Self::IgnoreClaims | Self::Shards { .. } | Self::Bookkeeping => QueueKind::Main,
+            Self::AllPositions
+            | Self::LargestIgnoringClaims
+            | Self::EqualShards { .. }
+            | Self::NegativePositionUnderGrant => QueueKind::Main,
         }
     }
 
@@ -141,17 +149,19 @@ impl InputSelector {
         let items = items.get(..bounds.requests_max.min(items.len())).unwrap_or_default();
         match self {
             Self::AllPositions => select_all_positions(funds, items, bounds),
-            Self::IgnoreClaims => select_for_first_request(funds, items, bounds),
-            Self::Bookkeeping => select_grants(funds, items),
-            Self::Shards { target_count: target } => match single_asset_prefix(items) {
+            Self::LargestIgnoringClaims => select_for_first_request(funds, items, bounds),
+            Self::NegativePositionUnderGrant => select_grants(funds, items),
+            Self::EqualShards { target_shard_count: target } => match leading_single_asset_demands(items) {
                 Some((asset, items)) => select_shard(funds, *target, asset, items, bounds, entropy),
                 None => select_for_first_request(funds, items, bounds),
             },
-            Self::Sized(pool) => match (single_asset_prefix(items), queue) {
+            Self::BestFitFromPool(pool) => match (leading_single_asset_demands(items), queue) {
                 (Some((asset, items)), QueueKind::Main | QueueKind::Reservations) => {
                     pool.select_from_pool(funds, asset, items)
                 }
-                (Some((asset, items)), QueueKind::Remainder) => pool.select_from_remainder(funds, asset, items, bounds),
+                (Some((asset, items)), QueueKind::PaidFromRemainderPosition) => {
+                    pool.select_from_remainder(funds, asset, items, bounds)
+                }
                 (None, _) => select_for_first_request(funds, items, bounds),
             },
         }
@@ -168,7 +178,7 @@ impl InputSelector {
     ) -> Result<Selection, SelectionFailure> {
         match self.select(funds, QueueKind::Reservations, items, bounds, entropy) {
             Err(SelectionFailure::MoveToRemainderQueue) => {
-                self.select(funds, QueueKind::Remainder, items, bounds, entropy)
+                self.select(funds, QueueKind::PaidFromRemainderPosition, items, bounds, entropy)
             }
             selected => selected,
         }
@@ -200,7 +210,7 @@ pub(super) fn positions_to_merge(
 
 /// Returns the first request's asset and the leading requests that need only that asset, or `None` if the first request
 /// needs several assets or none.
-fn single_asset_prefix<'a, 'b>(demands: &'a [FundsDemand<'b>]) -> Option<(AssetType, &'a [FundsDemand<'b>])> {
+fn leading_single_asset_demands<'a, 'b>(demands: &'a [FundsDemand<'b>]) -> Option<(AssetType, &'a [FundsDemand<'b>])> {
     let asset = demands.first()?.first_asset()?;
     let count =
         demands.iter().take_while(|item| item.required_funds.len() == 1 && item.first_asset() == Some(asset)).count();
@@ -219,7 +229,7 @@ fn total_required_funds(demands: &[FundsDemand<'_>]) -> Vec<(AssetType, Quantity
 
 /// Returns the number of leading requests that `funds` can pay, and their total amount. All requests must be for the
 /// same asset.
-fn payable_prefix(demands: &[FundsDemand<'_>], funds: Quantity) -> (usize, Quantity) {
+fn payable_count_and_total(demands: &[FundsDemand<'_>], funds: Quantity) -> (usize, Quantity) {
     let mut total = Quantity::ZERO;
     for (count, item) in demands.iter().enumerate() {
         match total.checked_add(item.first_quantity()).filter(|more| *more <= funds) {
@@ -244,10 +254,10 @@ fn action_for_shortage(
 ) -> SelectionFailure {
     match shortage {
         Shortage::Locked { wanted, free, claimed, .. } if saturating_sum(free, claimed) >= wanted => {
-            SelectionFailure::Wait
+            SelectionFailure::WaitForReservedFunds
         }
         Shortage::Fragmented { wanted, .. } => {
-            SelectionFailure::Merge(plan_merge(funds, asset, wanted, bounds.inputs_max))
+            SelectionFailure::NeedsMerge(plan_merge(funds, asset, wanted, bounds.inputs_max))
         }
         Shortage::Locked { .. } | Shortage::Insufficient { .. } => SelectionFailure::InsufficientFunds(shortage),
     }
@@ -266,7 +276,7 @@ pub(super) fn plan_merge(funds: &Funds, asset: &AssetType, required: Quantity, i
 fn merge_most_fragmented_asset(claim: &[LiveOutput]) -> SelectionFailure {
     let by_asset = claim.chunk_by(|one, next| one.contract.asset() == next.contract.asset());
     let claim = by_asset.max_by_key(|positions| positions.len()).unwrap_or_default().to_vec();
-    SelectionFailure::Merge(Selection { inputs: claim, ..Selection::default() })
+    SelectionFailure::NeedsMerge(Selection { inputs: claim, ..Selection::default() })
 }
 
 fn select_all_positions(
@@ -345,7 +355,7 @@ fn select_shard(
     entropy: &dyn Entropy,
 ) -> Result<Selection, SelectionFailure> {
     let shard = funds.random_large_position(&asset, entropy);
-    let (count, paid) = payable_prefix(items, shard.as_ref().map(quantity_of).unwrap_or_default());
+    let (count, paid) = payable_count_and_total(items, shard.as_ref().map(quantity_of).unwrap_or_default());
     let (count, paid, mut claim) = match shard {
         Some(shard) if count > 0 => (count, paid, vec![shard]),
         // No single free position is large enough, so combine several for the first request. That request stays at the
@@ -374,7 +384,7 @@ fn select_shard(
 
 /// Selects, for each asset, one position whose quantity equals the amount to pay, so that the transaction has no
 /// change.
-pub(super) fn select_exact(
+pub(super) fn select_without_change(
     funds: &Funds,
     items: &[FundsDemand<'_>],
     bounds: TransactionLimits,
@@ -385,19 +395,19 @@ pub(super) fn select_exact(
     };
     // Return early if the first request cannot be funded. The selection itself is not needed.
     select_for_first_request(funds, items, bounds)?;
-    let Some((asset, items)) = single_asset_prefix(items) else {
+    let Some((asset, items)) = leading_single_asset_demands(items) else {
         let needs = total_required_funds(items.get(..1).unwrap_or_default())
             .into_iter()
             .filter(|(_, amount)| amount.is_positive());
         let claim = needs.map(|(asset, amount)| {
-            holding(&asset, amount).ok_or(SelectionFailure::Split { asset, amount, request_count: 1 })
+            holding(&asset, amount).ok_or(SelectionFailure::NeedsSplit { asset, amount, request_count: 1 })
         });
         return Ok(Selection { request_count: 1, inputs: claim.collect::<Result<_, _>>()?, ..Selection::default() });
     };
     let largest = funds.largest_free_positions(&asset, bounds.inputs_max);
     let spendable_amount =
         largest.iter().map(quantity_of).filter(|it| it.is_positive()).fold(Quantity::ZERO, saturating_sum);
-    let (count, amount) = payable_prefix(items, spendable_amount);
+    let (count, amount) = payable_count_and_total(items, spendable_amount);
     let mut paid = amount;
     for (index, last) in items.iter().enumerate().take(count).rev() {
         if let Some(position) = holding(&asset, paid) {
@@ -405,7 +415,7 @@ pub(super) fn select_exact(
         }
         paid = saturating_difference(paid, last.first_quantity());
     }
-    Err(SelectionFailure::Split { asset, amount, request_count: count })
+    Err(SelectionFailure::NeedsSplit { asset, amount, request_count: count })
 }
 
 /// Divides change evenly into `count` positions. The last position is omitted, because it is the transaction's ordinary
@@ -416,7 +426,7 @@ pub(super) fn split_evenly(asset: AssetType, change: Quantity, count: usize) -> 
     (1..count).map(|_| (asset, piece)).collect()
 }
 
-impl SizedPool {
+impl SizedPositionPool {
     /// Returns the position that holds the funds outside the pool. This is the asset's largest position, provided that
     /// it exceeds the pool's size range. Other oversized positions result from a changed size estimate, and still
     /// belong to the pool.
@@ -424,7 +434,7 @@ impl SizedPool {
         let reserved_positions = funds.claimed_positions(asset).map(|output| (quantity_of(output), output.id));
         let free = funds.free_positions(asset).next_back().map(|output| (quantity_of(output), output.id));
         let largest = reserved_positions.chain(free).max()?;
-        (largest.0 > self.size_estimate.position_size_max()).then_some(largest.1)
+        (largest.0 > self.request_size_estimate.position_size_max()).then_some(largest.1)
     }
 
     fn select_from_pool(
@@ -453,7 +463,7 @@ impl SizedPool {
             .claimed_positions(&asset)
             .any(|output| in_pool(output) && quantity_of(output) >= amount_for_prefix(1));
         if will_be_released && !has_free_position {
-            Err(SelectionFailure::Wait)
+            Err(SelectionFailure::WaitForReservedFunds)
         } else {
             Err(SelectionFailure::MoveToRemainderQueue)
         }
@@ -467,7 +477,7 @@ impl SizedPool {
         bounds: TransactionLimits,
     ) -> Result<Selection, SelectionFailure> {
         let mut claim = self.positions_to_rebalance(funds, &asset, bounds.inputs_max);
-        let (mut count, mut paid) = payable_prefix(items, total_quantity(&claim));
+        let (mut count, mut paid) = payable_count_and_total(items, total_quantity(&claim));
         if count == 0 {
             let required_amount = items.first().map(|item| item.first_quantity()).unwrap_or_default();
             let cover = funds.select_inputs(&asset, required_amount, bounds.inputs_max);
@@ -475,7 +485,7 @@ impl SizedPool {
             (count, paid) = (1, required_amount);
         }
         let split_outputs =
-            self.refill_outputs(funds, &asset, &claim, saturating_difference(total_quantity(&claim), paid));
+            self.plan_refill_positions(funds, &asset, &claim, saturating_difference(total_quantity(&claim), paid));
         Ok(Selection { request_count: count, inputs: claim, split_outputs, grants: Vec::new() })
     }
 
@@ -485,13 +495,16 @@ impl SizedPool {
     fn positions_to_rebalance(&self, funds: &Funds, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
         let remainder = self.remainder_position(funds, asset);
         let in_range = |output: &LiveOutput| {
-            (self.size_estimate.position_size_min()..=self.size_estimate.position_size_max())
+            (self.request_size_estimate.position_size_min()..=self.request_size_estimate.position_size_max())
                 .contains(&quantity_of(output))
                 || Some(output.id) == remainder
         };
         let free_remainder = funds.free_positions(asset).next_back().filter(|output| Some(output.id) == remainder);
-        let outside =
-            funds.free_positions(asset).rev().filter(|output| !in_range(output)).take((self.target_count / 4).max(1));
+        let outside = funds
+            .free_positions(asset)
+            .rev()
+            .filter(|output| !in_range(output))
+            .take((self.target_position_count / 4).max(1));
         skip_overflowing(free_remainder.into_iter().chain(outside).copied())
             .take(inputs_max.min(REBALANCE_INPUTS_MAX))
             .collect()
@@ -499,7 +512,7 @@ impl SizedPool {
 
     /// Returns the new positions to split from `change` to bring the pool towards its target count. Any leftover change
     /// stays in one position.
-    fn refill_outputs(
+    fn plan_refill_positions(
         &self,
         funds: &Funds,
         asset: &AssetType,
@@ -508,13 +521,13 @@ impl SizedPool {
     ) -> Vec<(AssetType, Quantity)> {
         let remainder = self.remainder_position(funds, asset);
         let is_usable = |output: &&LiveOutput| {
-            quantity_of(output) >= self.size_estimate.position_size_min() && Some(output.id) != remainder
+            quantity_of(output) >= self.request_size_estimate.position_size_min() && Some(output.id) != remainder
         };
         let usable_count = funds.free_positions(asset).filter(is_usable).count()
             + funds.claimed_positions(asset).filter(is_usable).count();
         let left = usable_count.saturating_sub(claim.iter().filter(is_usable).count());
-        let missing = self.target_count.saturating_sub(1).saturating_sub(left);
-        let piece = self.size_estimate.new_position_size().minor_units();
+        let missing = self.target_position_count.saturating_sub(1).saturating_sub(left);
+        let piece = self.request_size_estimate.new_position_size().minor_units();
         if piece <= 0 {
             return Vec::new();
         }
@@ -528,12 +541,12 @@ impl SizedPool {
     /// Plans a transaction that restores the number and sizes of the pooled positions without paying any request.
     /// Returns `None` if the pool is already close to its target.
     pub(super) fn plan_rebalance(&self, funds: &Funds, asset: &AssetType, inputs_max: usize) -> Option<Selection> {
-        if !self.size_estimate.new_position_size().is_positive() {
+        if !self.request_size_estimate.new_position_size().is_positive() {
             return None;
         }
         let claim = self.positions_to_rebalance(funds, asset, inputs_max);
-        let split_outputs = self.refill_outputs(funds, asset, &claim, total_quantity(&claim));
-        let threshold = (self.target_count / 8).max(1);
+        let split_outputs = self.plan_refill_positions(funds, asset, &claim, total_quantity(&claim));
+        let threshold = (self.target_position_count / 8).max(1);
         let surplus = claim.len() > 1 + threshold;
         (surplus || split_outputs.len() >= threshold).then_some(Selection {
             request_count: 0,

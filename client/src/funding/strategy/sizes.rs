@@ -16,21 +16,21 @@ const REQUESTS_PER_HISTOGRAM: u64 = 256;
 /// 99th percentile.
 const HISTOGRAMS_MAX: usize = 8;
 /// The number of requests between updates of the percentile estimate.
-const REQUESTS_PER_UPDATE: u64 = 32;
+const REQUESTS_PER_ESTIMATE_UPDATE: u64 = 32;
 /// The precision of the request size histograms, in significant digits.
 const SIGNIFICANT_DIGITS: u8 = 2;
 
 /// The 99th percentile of the sizes of recent requests.
 #[derive(Debug)]
-pub(super) struct SizeEstimate {
+pub(super) struct RequestSizeEstimate {
     histograms: VecDeque<Histogram<u64>>,
     sample_count: u64,
-    p99: u64,
+    p99_minor_units: u64,
 }
 
-impl SizeEstimate {
+impl RequestSizeEstimate {
     pub(super) fn new() -> Self {
-        Self { histograms: VecDeque::from([new_histogram()]), sample_count: 0, p99: 0 }
+        Self { histograms: VecDeque::from([new_histogram()]), sample_count: 0, p99_minor_units: 0 }
     }
 
     /// Records the size of a request, capped at `u64::MAX`.
@@ -50,7 +50,9 @@ impl SizeEstimate {
         }
         self.sample_count += 1;
         // while there are few samples, update the estimate after every request
-        if self.sample_count < 2 * REQUESTS_PER_UPDATE || self.sample_count.is_multiple_of(REQUESTS_PER_UPDATE) {
+        if self.sample_count < 2 * REQUESTS_PER_ESTIMATE_UPDATE
+            || self.sample_count.is_multiple_of(REQUESTS_PER_ESTIMATE_UPDATE)
+        {
             self.update_estimate();
         }
     }
@@ -63,23 +65,23 @@ impl SizeEstimate {
                 tracing::warn!(?fault, "the recorded sizes of requests could not be merged");
             }
         }
-        self.p99 = merged_histogram.value_at_quantile(0.99).max(1);
+        self.p99_minor_units = merged_histogram.value_at_quantile(0.99).max(1);
     }
 
     /// Returns the minimum size of a pooled position, which is the 99th percentile of request sizes.
     pub(super) fn position_size_min(&self) -> Quantity {
-        Quantity::new(i128::from(self.p99))
+        Quantity::new(i128::from(self.p99_minor_units))
     }
 
     /// Returns the maximum size of a pooled position, which is twice the 99th percentile of request sizes.
     pub(super) fn position_size_max(&self) -> Quantity {
-        Quantity::new(2 * i128::from(self.p99))
+        Quantity::new(2 * i128::from(self.p99_minor_units))
     }
 
     /// Returns the size of a new pooled position. The size is near the maximum, so that the position can pay more
     /// requests before it becomes too small.
     pub(super) fn new_position_size(&self) -> Quantity {
-        Quantity::new(7 * i128::from(self.p99) / 4)
+        Quantity::new(7 * i128::from(self.p99_minor_units) / 4)
     }
 }
 
@@ -93,7 +95,7 @@ mod tests {
 
     #[test]
     fn the_estimate_tracks_recent_sizes_and_discards_old_samples() {
-        let mut sizes = SizeEstimate::new();
+        let mut sizes = RequestSizeEstimate::new();
         for size in (1..=1_000).cycle().take(4_000) {
             sizes.observe(Quantity::new(size));
         }

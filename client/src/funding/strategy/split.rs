@@ -33,7 +33,7 @@ use crate::transaction::faults::Shortage;
 /// The maximum number of requests that are collected and settled together as one burst.
 const BURST_REQUESTS_MAX: usize = 10_000;
 /// The maximum number of positions that one split creates. A transaction with that many outputs takes about 100 KiB.
-const FAN_OUT_MAX: usize = 1_000;
+const POSITIONS_PER_SPLIT_MAX: usize = 1_000;
 /// The maximum number of requests in one transaction.
 const REQUESTS_PER_TRANSACTION_MAX: usize = 200;
 
@@ -48,7 +48,7 @@ pub(super) struct BurstPlanner {
 
 /// Starts the `split` strategy's worker task, and returns the handle that accepts requests.
 #[compiled_once]
-pub(super) async fn open(
+pub(super) async fn start_strategy(
     sender: Arc<TransactionSender>,
     planner: BurstPlanner,
     options: &StrategyOptions,
@@ -73,13 +73,13 @@ struct BurstWorker {
 /// The unspent positions and unsettled requests that are left after one branch of a recursive split of funds has
 /// finished.
 #[derive(Default)]
-struct SubtreeLeftovers {
+struct LeftoverFundsAndRequests {
     positions: Vec<LiveOutput>,
     /// The requests to retry together with the next group of incoming requests.
     requests_to_retry: Vec<PendingRequest>,
 }
 
-impl SubtreeLeftovers {
+impl LeftoverFundsAndRequests {
     fn merge(mut self, other: Self) -> Self {
         self.positions.extend(other.positions);
         self.requests_to_retry.extend(other.requests_to_retry);
@@ -175,7 +175,7 @@ impl BurstWorker {
         }
         let count = paid.len();
         let bounds = PlanBounds {
-            fan_out_max: FAN_OUT_MAX,
+            fan_out_max: POSITIONS_PER_SPLIT_MAX,
             batch_max: self.planner.cost_model.settlements_max.min(REQUESTS_PER_TRANSACTION_MAX),
         };
         let plan = self.planner.plan.clone();
@@ -281,7 +281,7 @@ impl SplitTree {
         index: usize,
         claim: Vec<LiveOutput>,
         items: Vec<PendingRequest>,
-    ) -> BoxFuture<'static, SubtreeLeftovers> {
+    ) -> BoxFuture<'static, LeftoverFundsAndRequests> {
         async move {
             let parents = self.level_widths.get(level).copied().unwrap_or(1);
             match self.level_widths.get(level + 1) {
@@ -303,7 +303,7 @@ impl SplitTree {
         children: usize,
         claim: Vec<LiveOutput>,
         items: Vec<PendingRequest>,
-    ) -> SubtreeLeftovers {
+    ) -> LeftoverFundsAndRequests {
         let count = items.len();
         let mut items = items.into_iter();
         let parts: Vec<Vec<PendingRequest>> =
@@ -334,8 +334,9 @@ impl SplitTree {
                         seams::tasks::spawn(Arc::clone(&self).settle_subtree(level + 1, child, vec![position], part))
                     })
                     .collect();
-                let change = SubtreeLeftovers { positions: own_positions.collect(), requests_to_retry: Vec::new() };
-                join_all(below).await.into_iter().flatten().fold(change, SubtreeLeftovers::merge)
+                let change =
+                    LeftoverFundsAndRequests { positions: own_positions.collect(), requests_to_retry: Vec::new() };
+                join_all(below).await.into_iter().flatten().fold(change, LeftoverFundsAndRequests::merge)
             }
             // The split failed or has an unknown outcome, so no request was settled. The next burst rereads the
             // holdings from the ledger.
@@ -343,15 +344,15 @@ impl SplitTree {
                 let fault = error_from_attempt(result);
                 let positions = if may_have_spent_inputs(&fault) { Vec::new() } else { draft.claimed_positions };
                 let items = self.retry_or_fail_unsent(parts.into_iter().flatten().collect(), fault);
-                SubtreeLeftovers { positions, requests_to_retry: items }
+                LeftoverFundsAndRequests { positions, requests_to_retry: items }
             }
         }
     }
 
     /// Settles the requests of one leaf of the split tree in consecutive transactions, each of which spends the
     /// previous transaction's change.
-    async fn settle_leaf(&self, mut claim: Vec<LiveOutput>, items: Vec<PendingRequest>) -> SubtreeLeftovers {
-        let mut left = SubtreeLeftovers::default();
+    async fn settle_leaf(&self, mut claim: Vec<LiveOutput>, items: Vec<PendingRequest>) -> LeftoverFundsAndRequests {
+        let mut left = LeftoverFundsAndRequests::default();
         let mut waiting_requests: std::collections::VecDeque<PendingRequest> = items.into();
         let mut batch_max = self.requests_per_transaction;
         while !waiting_requests.is_empty() {

@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::attempt::TransactionSender;
-use super::outbox::PendingDelivery;
+use super::outbox::PendingResultDelivery;
 use super::request::{Kept, PendingRequest, ResultSender, Settled, Settlement, Unsettled};
 use super::reservation::{ClaimMode, FundsReservation, RequiredFunds, ReservationRequest};
 use crate::funding::legs::required_funds;
@@ -27,7 +27,7 @@ use crate::transaction::build_fault::BuildFault;
 use crate::transaction::context::Context;
 use crate::transaction::outcome::Outcome;
 use crate::transaction::prepared::{Prepared, SignedTransaction};
-use crate::transaction::swap::{SwapAcceptance, SwapFault, SwapOffer, SwapShare, check_terms, other_party};
+use crate::transaction::swap::{SwapAcceptance, SwapFault, SwapOffer, SwapShare, check_terms, sole_counterparty};
 
 /// The default validity period of an offer. It is shorter than the default time that other requests wait for funds, so
 /// an unresponsive counterparty does not make those requests time out.
@@ -90,7 +90,7 @@ impl SwapOptions {
 pub(super) struct StrategyLimits {
     pub(super) ledger_limits: Limits,
     pub(super) batch_size_max: usize,
-    pub(super) linger: Duration,
+    pub(super) batch_linger: Duration,
     /// The maximum number of concurrently funded transactions per asset.
     pub(super) in_flight_max: usize,
     pub(super) retries_max: u32,
@@ -105,7 +105,7 @@ pub struct Swapper {
     pub(super) request_sender: mpsc::UnboundedSender<PendingRequest>,
     pub(super) request_permits: Arc<Semaphore>,
     pub(super) limits: StrategyLimits,
-    pub(super) should_limit_reservations: bool,
+    pub(super) should_limit_reserved_funds: bool,
 }
 
 /// A swap offer whose funds are reserved. The funds become free when the offer is released, is dropped or expires.
@@ -122,8 +122,8 @@ pub struct OpenOffer {
 impl Swapper {
     /// Limits the funds that each swap reserves, so that a slow counterparty cannot block the party's other requests.
     /// See [`ClaimMode`].
-    pub(crate) fn with_limited_reservations(self) -> Self {
-        Self { should_limit_reservations: true, ..self }
+    pub(crate) fn with_limited_reserved_funds(self) -> Self {
+        Self { should_limit_reserved_funds: true, ..self }
     }
 
     /// Returns the party whose funds this swapper spends.
@@ -139,7 +139,7 @@ impl Swapper {
     pub async fn offer(&self, terms: Terms, options: &SwapOptions) -> Result<OpenOffer, SwapFault> {
         let request = self.admit_swap()?;
         check_terms(&terms, &self.limits.ledger_limits).map_err(BuildFault::from)?;
-        other_party(&terms, &self.party())?;
+        sole_counterparty(&terms, &self.party())?;
         let reservation = self.reserve_for_swap(&terms, options, options.validity).await?;
         let context = self.sender.client.context().await?;
         // Cap the validity period at half of the ledger's maximum, as for any other transaction.
@@ -153,7 +153,7 @@ impl Swapper {
         let expires_at = Instant::now() + Duration::from_millis(validity);
         let handles_rotation = options.caller_handles_key_rotation;
         drop(seams::tasks::spawn(async move {
-            request.hold_offer(reservation, acceptance, expires_at, handles_rotation).await;
+            request.await_acceptance_and_submit(reservation, acceptance, expires_at, handles_rotation).await;
             drop(end);
         }));
         Ok(OpenOffer { offer, context, acceptance_sender: accepted, funds_released })
@@ -198,8 +198,8 @@ impl Swapper {
         }
         let (reply, settlement) = Settlement::channel();
         drop(seams::tasks::spawn(async move {
-            let (outcome, delivery) = request.sender.await_other_signer(&transaction.unresolved(), 1).await;
-            reservation.conclude(&request.sender, &body, outcome.clone()).await;
+            let (outcome, delivery) = request.sender.await_counterparty_submission(&transaction.unresolved(), 1).await;
+            reservation.finish_with_outcome(&request.sender, &body, outcome.clone()).await;
             request.report_outcome(reply, &transaction, outcome, delivery).await;
         }));
         Ok((acceptance, settlement))
@@ -208,17 +208,17 @@ impl Swapper {
     /// Releases reserved funds early when their transaction is blocked by the counterparty's key rotation, so that this
     /// party's other requests can proceed. If the blocked transaction commits later, those requests find their inputs
     /// spent and are retried.
-    pub(super) async fn abandon(&self, reservation: FundsReservation) {
+    pub(super) async fn abandon_reservation(&self, reservation: FundsReservation) {
         reservation.release().await;
         // refresh the policy, so that if this party's keys are retired, its next attempt fails before anything is sent
         let _read = self.sender.client.policy(&self.party(), Consistency::Linearizable).await;
     }
 
-    fn admit_swap(&self) -> Result<OpenSwap, Unsettled> {
+    fn admit_swap(&self) -> Result<OpenSwapGuard, Unsettled> {
         let permit = Arc::clone(&self.request_permits).try_acquire_owned();
         self.sender.metrics.count_request(permit.is_ok());
         let permit = permit.map_err(|_full| Unsettled::TooManyOpen)?;
-        Ok(OpenSwap { sender: Arc::clone(&self.sender), is_settled: false, _permit: permit })
+        Ok(OpenSwapGuard { sender: Arc::clone(&self.sender), is_settled: false, _permit: permit })
     }
 
     fn time_until(&self, valid_until: LogTime) -> Result<Duration, SwapFault> {
@@ -229,9 +229,9 @@ impl Swapper {
     }
 
     fn build_swap_share(&self, reservation: &FundsReservation, options: &SwapOptions) -> SwapShare {
-        let funds = reservation.funds.claimed_positions.iter().chain(&reservation.funds.grants);
+        let funds = reservation.funding_draft.claimed_positions.iter().chain(&reservation.funding_draft.grants);
         SwapShare::new(self.party(), funds, options.references.clone())
-            .with_change_positions(reservation.funds.split_outputs.clone())
+            .with_change_positions(reservation.funding_draft.split_outputs.clone())
     }
 
     /// Returns the total amount of each asset that this party pays under `terms`.
@@ -251,7 +251,7 @@ impl Swapper {
         // Reserve a whole position only for a short-lived swap. Other payments may have to wait for that position, and
         // would time out behind a long-lived swap.
         let claim_mode = match (
-            self.should_limit_reservations,
+            self.should_limit_reserved_funds,
             saturating::millis(validity) <= saturating::millis(DEFAULT_OFFER_VALIDITY) + CLOCK_SKEW_MS_MAX,
         ) {
             (false, _) => ClaimMode::Unrestricted,
@@ -339,13 +339,13 @@ impl OpenOffer {
 
 /// A guard that counts a swap against the limit on open requests. Dropping the guard records the swap as settled or
 /// failed in the metrics.
-struct OpenSwap {
+struct OpenSwapGuard {
     sender: Arc<TransactionSender>,
     is_settled: bool,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for OpenSwap {
+impl Drop for OpenSwapGuard {
     fn drop(&mut self) {
         let mut metrics = self.sender.metrics.lock();
         metrics.settled += u64::from(self.is_settled);
@@ -353,10 +353,10 @@ impl Drop for OpenSwap {
     }
 }
 
-impl OpenSwap {
+impl OpenSwapGuard {
     /// Holds an offer's reserved funds until the offer is cancelled or expires. If an acceptance arrives first, signs
     /// and submits the swap, and holds the funds until its outcome.
-    async fn hold_offer(
+    async fn await_acceptance_and_submit(
         self,
         reservation: FundsReservation,
         mut acceptance: oneshot::Receiver<(Prepared, ResultSender)>,
@@ -383,15 +383,15 @@ impl OpenSwap {
             Ok((transaction, body)) => {
                 let signers = std::slice::from_ref(&self.sender.owner.signer);
                 let (mut outcome, mut delivery) = self.sender.send_with_signers(signers, transaction.clone(), 1).await;
-                if let Some(token) = outcome.token_awaiting_signature().cloned() {
+                if let Some(token) = outcome.resolution_token_if_unauthorised().cloned() {
                     if handles_rotation {
                         std::mem::replace(&mut reply, Settlement::channel().0)
                             .respond(outcome_to_result(outcome), None);
                     }
-                    (outcome, delivery) = self.sender.await_other_signer(&token, 1).await;
+                    (outcome, delivery) = self.sender.await_counterparty_submission(&token, 1).await;
                 }
                 self.sender.metrics.lock().committed += u64::from(outcome.is_committed());
-                reservation.conclude(&self.sender, &body, outcome.clone()).await;
+                reservation.finish_with_outcome(&self.sender, &body, outcome.clone()).await;
                 self.report_outcome(reply, &transaction, outcome, delivery).await;
             }
             Err(fault) => {
@@ -421,7 +421,7 @@ impl OpenSwap {
         reply: ResultSender,
         transaction: &SignedTransaction,
         outcome: Outcome,
-        delivery: Option<PendingDelivery>,
+        delivery: Option<PendingResultDelivery>,
     ) {
         let result = match outcome_to_result(outcome) {
             Ok(settled) => Ok(settled),
@@ -433,7 +433,12 @@ impl OpenSwap {
         self.respond(reply, result, delivery);
     }
 
-    fn respond(mut self, reply: ResultSender, result: Result<Settled, Unsettled>, delivery: Option<PendingDelivery>) {
+    fn respond(
+        mut self,
+        reply: ResultSender,
+        result: Result<Settled, Unsettled>,
+        delivery: Option<PendingResultDelivery>,
+    ) {
         self.is_settled = result.is_ok();
         // free the permit first: the application may send its next request as soon as it has the result
         drop(self);

@@ -10,11 +10,11 @@ use tokio::time::Instant;
 
 /// The ratio of smoothed to minimum latency above which the ledger is considered overloaded. Network distance alone
 /// does not raise this ratio, because it also raises the minimum latency.
-const OVERLOAD_FACTOR: u32 = 10;
+const OVERLOAD_LATENCY_RATIO: u32 = 10;
 /// The minimum size of the congestion window, in requests. It is enough to fill large bundles at several nodes.
-const WINDOW_REQUESTS_MIN: usize = 8_192;
+const CONGESTION_WINDOW_REQUESTS_MIN: usize = 8_192;
 /// The smoothing factor of the latency average: each new sample has a weight of 1 divided by this value.
-const SMOOTHING_DIVISOR: u32 = 8;
+const LATENCY_SMOOTHING_DIVISOR: u32 = 8;
 /// Controls how fast the recorded minimum latency drifts upwards: each window adjustment adds `minimum / divisor`. A
 /// stale minimum expires within about an hour, so the window adapts to a slower network route but still detects
 /// overload.
@@ -28,7 +28,7 @@ const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 pub(super) struct CongestionWindow {
     /// The maximum number of requests in one transaction.
     batch_size: usize,
-    in_flight_max: usize,
+    in_flight_transactions_max: usize,
     in_flight_limit: usize,
     /// The moving average of transaction latency, or `None` until the first transaction finishes.
     smoothed_latency: Option<Duration>,
@@ -45,7 +45,7 @@ impl CongestionWindow {
     pub(super) const fn new(batch_size: usize, in_flight_max: usize) -> Self {
         Self {
             batch_size,
-            in_flight_max,
+            in_flight_transactions_max: in_flight_max,
             in_flight_limit: in_flight_max,
             smoothed_latency: None,
             min_latency: None,
@@ -96,7 +96,7 @@ impl CongestionWindow {
         // 6298).
         let smoothed_latency = self
             .smoothed_latency
-            .map_or(latency, |before| (before * (SMOOTHING_DIVISOR - 1) + latency) / SMOOTHING_DIVISOR);
+            .map_or(latency, |before| (before * (LATENCY_SMOOTHING_DIVISOR - 1) + latency) / LATENCY_SMOOTHING_DIVISOR);
         self.smoothed_latency = Some(smoothed_latency);
         if request_count > 1 {
             self.last_batch_finished_at = Some(now);
@@ -113,11 +113,11 @@ impl CongestionWindow {
         }
         self.adjusted_at = Some(now);
         self.min_latency = Some(min_latency + min_latency / MIN_LATENCY_GROWTH_DIVISOR);
-        self.in_flight_limit = if smoothed_latency > min_latency * OVERLOAD_FACTOR {
-            let min = WINDOW_REQUESTS_MIN.div_ceil(self.batch_size).min(self.in_flight_max);
+        self.in_flight_limit = if smoothed_latency > min_latency * OVERLOAD_LATENCY_RATIO {
+            let min = CONGESTION_WINDOW_REQUESTS_MIN.div_ceil(self.batch_size).min(self.in_flight_transactions_max);
             (self.in_flight_limit.min(in_flight_count) * 7 / 8).max(min)
         } else {
-            (self.in_flight_limit + self.in_flight_limit / 8 + 1).min(self.in_flight_max)
+            (self.in_flight_limit + self.in_flight_limit / 8 + 1).min(self.in_flight_transactions_max)
         };
     }
 }
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn the_limit_never_falls_below_its_floor() {
         let limits = limits_under_load(200, ONE_MILLISECOND, 10);
-        let floor = WINDOW_REQUESTS_MIN.div_ceil(200);
+        let floor = CONGESTION_WINDOW_REQUESTS_MIN.div_ceil(200);
         assert!(limits.iter().all(|limit| *limit >= floor), "{limits:?}");
         assert!(limits.last().is_some_and(|limit| *limit <= floor + floor / 7), "{limits:?}");
         assert!(limits_under_load(1, ONE_MILLISECOND, 10).iter().all(|limit| *limit == 4_096));

@@ -19,18 +19,18 @@ use crate::connection::holdings::{catch_up, read_pages};
 /// How long an update stream may be idle, as a multiple of the attempt timeout, before the wallet tries the next
 /// endpoint. An idle stream can mean that the node is partitioned from its peers. On an idle ledger, each switch costs
 /// one request.
-const IDLE_TIMEOUT_FACTOR: u32 = 6;
+const STREAM_IDLE_TIMEOUT_MULTIPLIER: u32 = 6;
 
 /// The parties' holdings and proposals, read page by page.
 pub(super) struct WalletSnapshot {
     pub(super) index: WalletIndex,
     /// Whether the snapshot includes the open proposals. Nodes of older versions cannot list proposals.
-    pub(super) has_proposals: bool,
+    pub(super) includes_proposals: bool,
     /// The ledger head at which the first page of holdings was read. All later updates must be applied to the snapshot.
-    pub(super) first_head: Head,
+    pub(super) head_at_first_page: Head,
     /// The newest ledger head at which any page was read. The index is consistent once it has applied all updates up to
     /// this head.
-    pub(super) last_head: Head,
+    pub(super) newest_head: Head,
 }
 
 pub(super) async fn take_snapshot(client: &Client, parties: &[Party]) -> Result<WalletSnapshot, Problem> {
@@ -53,7 +53,12 @@ pub(super) async fn take_snapshot(client: &Client, parties: &[Party]) -> Result<
         };
         last_head = if head.batch > last_head.batch { head } else { last_head };
     }
-    Ok(WalletSnapshot { index, has_proposals, first_head, last_head })
+    Ok(WalletSnapshot {
+        index,
+        includes_proposals: has_proposals,
+        head_at_first_page: first_head,
+        newest_head: last_head,
+    })
 }
 
 /// Adds all open proposals that involve `party` to `index`. Returns the newest head at which a page was read, or `None`
@@ -86,7 +91,7 @@ pub(super) async fn follow_updates(client: Client, wallet: Arc<WalletInner>, mut
     loop {
         let start_batch = next_batch;
         let watch = Watch { from_batch: next_batch, parties: wallet.parties.clone(), with_records: false };
-        let problem = match client.updates_with_endpoint(&watch).await {
+        let problem = match client.stream_updates_with_endpoint(&watch).await {
             Ok((endpoint, updates)) => {
                 let problem = follow_stream(&client, updates, &wallet, &mut next_batch).await;
                 if problem.retry() == Retry::Elsewhere {
@@ -118,7 +123,7 @@ async fn follow_stream(
     wallet: &WalletInner,
     next_batch: &mut u64,
 ) -> Problem {
-    let idle_timeout = client.retry_policy().attempt_max * IDLE_TIMEOUT_FACTOR;
+    let idle_timeout = client.retry_policy().attempt_max * STREAM_IDLE_TIMEOUT_MULTIPLIER;
     loop {
         match timeout(idle_timeout, updates.next()).await {
             Ok(Some(Ok(update))) => apply_update(wallet, &update, next_batch),
@@ -150,12 +155,12 @@ fn apply_update(wallet: &WalletInner, update: &Update, next_batch: &mut u64) {
 /// cluster during an outage.
 async fn suspend_after_restore(client: &Client, wallet: &WalletInner, problem: Problem) -> u64 {
     tracing::warn!(%problem, "the wallet has discarded its outputs");
-    wallet.status.send_modify(|status| *status = Err(problem));
+    wallet.sync_status.send_modify(|status| *status = Err(problem));
     wallet.index().clear();
     loop {
         sleep(client.jittered_backoff(u32::MAX)).await;
         if let Ok(next_batch) = resync(client, wallet).await {
-            wallet.status.send_modify(|status| *status = Ok(()));
+            wallet.sync_status.send_modify(|status| *status = Ok(()));
             return next_batch;
         }
     }
@@ -163,11 +168,15 @@ async fn suspend_after_restore(client: &Client, wallet: &WalletInner, problem: P
 
 /// Rebuilds the wallet's index from a new snapshot of its holdings. Returns the number of the next batch to apply.
 async fn resync(client: &Client, wallet: &WalletInner) -> Result<u64, Problem> {
-    let WalletSnapshot { mut index, has_proposals, first_head, last_head } =
-        take_snapshot(client, &wallet.parties).await?;
+    let WalletSnapshot {
+        mut index,
+        includes_proposals: has_proposals,
+        head_at_first_page: first_head,
+        newest_head: last_head,
+    } = take_snapshot(client, &wallet.parties).await?;
     let head = catch_up(client, &wallet.parties, first_head, last_head.size, &mut |update| index.apply(update)).await?;
     let mut current = wallet.index();
-    index.inherit_from(&mut current, has_proposals);
+    index.take_holds_and_proposals_from(&mut current, has_proposals);
     *current = index;
     drop(current);
     wallet.head.send_replace(head);

@@ -20,7 +20,7 @@ const OUTPUT_ID_MIN: OutputId = OutputId::from_bytes([0; 32]);
 
 /// The reason why an output cannot be selected as an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum OutputHold {
+pub(super) enum OutputHoldReason {
     /// The output is reserved for a transaction that is being built.
     Claimed,
     /// A transaction with an unknown outcome may still consume the output until this time.
@@ -48,9 +48,9 @@ pub(super) struct WalletIndex {
     log_time: LogTime,
     outputs: BTreeMap<OutputId, LiveOutput>,
     /// Positions by owner and asset.
-    positions: BTreeMap<(Party, AssetType), SortedPositions>,
-    holds_by_output: BTreeMap<OutputId, OutputHold>,
-    proposals: BTreeMap<TermsId, IndexedProposal>,
+    positions_by_owner_and_asset: BTreeMap<(Party, AssetType), SortedPositions>,
+    holds_by_output: BTreeMap<OutputId, OutputHoldReason>,
+    proposals_by_terms: BTreeMap<TermsId, IndexedProposal>,
 }
 
 /// The positions of one owner and asset, by ascending quantity. There may be tens of thousands, so input selection must
@@ -95,27 +95,27 @@ impl WalletIndex {
             limits,
             log_time: LogTime::ZERO,
             outputs: BTreeMap::new(),
-            positions: BTreeMap::new(),
+            positions_by_owner_and_asset: BTreeMap::new(),
             holds_by_output: BTreeMap::new(),
-            proposals: BTreeMap::new(),
+            proposals_by_terms: BTreeMap::new(),
         }
     }
 
     /// Moves the output reservations from the `previous` index into this index. Also moves the proposals, unless the
     /// new snapshot lists proposals itself.
-    pub(super) fn inherit_from(&mut self, previous: &mut Self, has_proposals: bool) {
+    pub(super) fn take_holds_and_proposals_from(&mut self, previous: &mut Self, has_proposals: bool) {
         self.holds_by_output = std::mem::take(&mut previous.holds_by_output);
-        self.holds_by_output.retain(|id, hold| *hold == OutputHold::Claimed || self.outputs.contains_key(id));
+        self.holds_by_output.retain(|id, hold| *hold == OutputHoldReason::Claimed || self.outputs.contains_key(id));
         if !has_proposals {
-            self.proposals = std::mem::take(&mut previous.proposals);
+            self.proposals_by_terms = std::mem::take(&mut previous.proposals_by_terms);
         }
     }
 
     /// Drops all outputs and proposals. Output reservations remain, in case a later snapshot contains the same outputs.
     pub(super) fn clear(&mut self) {
         self.outputs.clear();
-        self.positions.clear();
-        self.proposals.clear();
+        self.positions_by_owner_and_asset.clear();
+        self.proposals_by_terms.clear();
     }
 
     /// Applies the update of one batch to the index. This is idempotent.
@@ -130,19 +130,19 @@ impl WalletIndex {
             self.remove(&consumed.output);
         }
         self.log_time = self.log_time.max(update.head.log_time);
-        self.release_holds_until(self.log_time);
+        self.release_holds_expiring_by(self.log_time);
         self.drop_expired_proposals();
     }
 
     /// Releases the outputs held for transactions that must have expired according to the client's clock, `now`. On an
     /// idle ledger, log time does not advance, so the holds would otherwise last for ever.
-    pub(super) fn release_expired(&mut self, now: LogTime) {
-        self.release_holds_until(LogTime::from_unix_millis(now.unix_millis().saturating_sub(CLOCK_SKEW_MS_MAX)));
+    pub(super) fn release_expired_holds(&mut self, now: LogTime) {
+        self.release_holds_expiring_by(LogTime::from_unix_millis(now.unix_millis().saturating_sub(CLOCK_SKEW_MS_MAX)));
     }
 
-    fn release_holds_until(&mut self, time: LogTime) {
+    fn release_holds_expiring_by(&mut self, time: LogTime) {
         self.holds_by_output
-            .retain(|_, hold| !matches!(hold, OutputHold::PendingUntil(valid_until) if *valid_until <= time));
+            .retain(|_, hold| !matches!(hold, OutputHoldReason::PendingUntil(valid_until) if *valid_until <= time));
     }
 
     pub(super) fn insert(&mut self, output: LiveOutput) {
@@ -150,7 +150,7 @@ impl WalletIndex {
             return;
         }
         if let Contract::Position(position) = &output.contract {
-            self.positions
+            self.positions_by_owner_and_asset
                 .entry((position.owner, position.asset))
                 .or_default()
                 .0
@@ -161,18 +161,18 @@ impl WalletIndex {
 
     fn remove(&mut self, output: &LiveOutput) {
         self.outputs.remove(&output.id);
-        // retain `OutputHold::Claimed` until the claim ends: otherwise a replayed update could recreate the output as
-        // free
-        if self.holds_by_output.get(&output.id).is_some_and(|hold| *hold != OutputHold::Claimed) {
+        // retain `OutputHoldReason::Claimed` until the claim ends: otherwise a replayed update could recreate the
+        // output as free
+        if self.holds_by_output.get(&output.id).is_some_and(|hold| *hold != OutputHoldReason::Claimed) {
             self.holds_by_output.remove(&output.id);
         }
         match &output.contract {
             Contract::Position(position) => {
                 let key = (position.owner, position.asset);
-                if let Some(positions) = self.positions.get_mut(&key) {
+                if let Some(positions) = self.positions_by_owner_and_asset.get_mut(&key) {
                     positions.0.remove(&(position.quantity, output.id));
                     if positions.0.is_empty() {
-                        self.positions.remove(&key);
+                        self.positions_by_owner_and_asset.remove(&key);
                     }
                 }
             }
@@ -182,17 +182,17 @@ impl WalletIndex {
     }
 
     pub(super) fn insert_proposal(&mut self, proposal: &Proposal) {
-        let proposal_entry = self.proposals.entry(proposal.terms.id());
+        let proposal_entry = self.proposals_by_terms.entry(proposal.terms.id());
         let proposal_entry = proposal_entry
             .or_insert_with(|| IndexedProposal { terms: proposal.terms.clone(), allocations: BTreeMap::new() });
         proposal_entry.allocations.extend(proposal.allocations.iter().map(|output| (output.id, *output)));
     }
 
     fn remove_allocation(&mut self, terms: &TermsId, allocation: &OutputId) {
-        if let Some(indexed) = self.proposals.get_mut(terms) {
+        if let Some(indexed) = self.proposals_by_terms.get_mut(terms) {
             indexed.allocations.remove(allocation);
             if indexed.allocations.is_empty() {
-                self.proposals.remove(terms);
+                self.proposals_by_terms.remove(terms);
             }
         }
     }
@@ -203,20 +203,20 @@ impl WalletIndex {
             Contract::Allocation(allocation) => allocation.expires_at <= log_time,
             Contract::Position(_) | Contract::Grant(_) => true,
         };
-        self.proposals.retain(|_, indexed| {
+        self.proposals_by_terms.retain(|_, indexed| {
             indexed.allocations.retain(|_, output| !is_expired(output));
             !indexed.allocations.is_empty()
         });
     }
 
-    pub(super) fn set_hold(&mut self, id: OutputId, hold: OutputHold) {
-        if hold == OutputHold::Spent {
-            let locked_to = self.proposals.iter().find(|(_, indexed)| indexed.allocations.contains_key(&id));
+    pub(super) fn set_hold(&mut self, id: OutputId, hold: OutputHoldReason) {
+        if hold == OutputHoldReason::Spent {
+            let locked_to = self.proposals_by_terms.iter().find(|(_, indexed)| indexed.allocations.contains_key(&id));
             if let Some(terms) = locked_to.map(|(terms, _)| *terms) {
                 self.remove_allocation(&terms, &id);
             }
         }
-        if hold == OutputHold::Claimed || self.outputs.contains_key(&id) {
+        if hold == OutputHoldReason::Claimed || self.outputs.contains_key(&id) {
             self.holds_by_output.insert(id, hold);
         } else {
             // Drop the reservation, because a ledger update removed the output before the transaction's outcome
@@ -230,7 +230,7 @@ impl WalletIndex {
     }
 
     /// Returns the output with this id if it is unspent and not reserved.
-    pub(super) fn free_output(&self, id: &OutputId) -> Option<LiveOutput> {
+    pub(super) fn find_unreserved_output(&self, id: &OutputId) -> Option<LiveOutput> {
         self.outputs.get(id).filter(|_| !self.holds_by_output.contains_key(id)).copied()
     }
 
@@ -239,7 +239,7 @@ impl WalletIndex {
     }
 
     fn positions_of(&self, owner: &Party, asset: &AssetType) -> impl Iterator<Item = &(Quantity, OutputId)> {
-        self.positions.get(&(*owner, *asset)).into_iter().flat_map(SortedPositions::iter)
+        self.positions_by_owner_and_asset.get(&(*owner, *asset)).into_iter().flat_map(SortedPositions::iter)
     }
 
     pub(super) fn positions(&self, owner: &Party, asset: &AssetType) -> Vec<LiveOutput> {
@@ -264,11 +264,11 @@ impl WalletIndex {
     }
 
     pub(super) fn proposals(&self) -> Vec<Proposal> {
-        self.proposals.values().map(IndexedProposal::to_proposal).collect()
+        self.proposals_by_terms.values().map(IndexedProposal::to_proposal).collect()
     }
 
     pub(super) fn proposal(&self, terms: &TermsId) -> Option<Proposal> {
-        self.proposals.get(terms).map(IndexedProposal::to_proposal)
+        self.proposals_by_terms.get(terms).map(IndexedProposal::to_proposal)
     }
 
     pub(super) fn balance(&self, owner: &Party, asset: &AssetType) -> Balance {
@@ -276,8 +276,8 @@ impl WalletIndex {
         for (quantity, id) in self.positions_of(owner, asset) {
             match self.holds_by_output.get(id) {
                 None => free.add(*quantity),
-                Some(OutputHold::Claimed | OutputHold::PendingUntil(_)) => claimed.add(*quantity),
-                Some(OutputHold::Spent) => {}
+                Some(OutputHoldReason::Claimed | OutputHoldReason::PendingUntil(_)) => claimed.add(*quantity),
+                Some(OutputHoldReason::Spent) => {}
             }
         }
         for output in self.outputs.values() {
@@ -315,7 +315,7 @@ impl WalletIndex {
 
     /// Plans the next merge of small positions. Returns `None` unless the free positions cover `required` and paying it
     /// would take more than `inputs_max` inputs.
-    pub(super) fn next_merge(
+    pub(super) fn plan_next_merge(
         &self,
         owner: &Party,
         asset: &AssetType,
@@ -335,8 +335,10 @@ impl WalletIndex {
         asset: &AssetType,
         quantity_min: Quantity,
     ) -> impl DoubleEndedIterator<Item = LiveOutput> {
-        let positions = self.positions.get(&(*owner, *asset)).into_iter();
-        positions.flat_map(move |positions| positions.at_least(quantity_min)).filter_map(|(_, id)| self.free_output(id))
+        let positions = self.positions_by_owner_and_asset.get(&(*owner, *asset)).into_iter();
+        positions
+            .flat_map(move |positions| positions.at_least(quantity_min))
+            .filter_map(|(_, id)| self.find_unreserved_output(id))
     }
 
     fn classify_shortage(&self, owner: &Party, asset: &AssetType, required: Quantity) -> Shortage {
@@ -345,7 +347,7 @@ impl WalletIndex {
             return Shortage::Fragmented { wanted: required, inputs_max: self.limits.inputs_max };
         }
         // Count recently spent positions as locked funds, because their change may arrive with a later update.
-        let is_spent = |(_, id): &&(Quantity, OutputId)| self.holds_by_output.get(id) == Some(&OutputHold::Spent);
+        let is_spent = |(_, id): &&(Quantity, OutputId)| self.holds_by_output.get(id) == Some(&OutputHoldReason::Spent);
         let recently_spent = self
             .positions_of(owner, asset)
             .filter(is_spent)

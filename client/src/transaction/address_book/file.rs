@@ -13,16 +13,16 @@ const SECTIONS: [&str; 2] = ["parties", "assets"];
 
 /// The file from which an address book was loaded, and the entries that the file contained at that time.
 #[derive(Debug, Clone, Default)]
-pub(super) struct SourceFile {
+pub(super) struct LoadedAddressBookFile {
     pub(super) path: PathBuf,
     /// The TOML section and normalised name of each entry that was loaded from the file.
-    entries: BTreeSet<(&'static str, String)>,
+    loaded_sections_and_names: BTreeSet<(&'static str, String)>,
 }
 
 impl AddressBook {
     pub(super) fn parse(mut self, text: &str) -> Result<Self, String> {
         let file = parse_document(text)?;
-        self.source = SourceFile::default();
+        self.source_file = LoadedAddressBookFile::default();
         for section in SECTIONS {
             let Some(entries) = file.get(section) else { continue };
             for (name, value) in entries.as_table_like().ok_or_else(|| invalid_section_message(section))?.iter() {
@@ -31,7 +31,7 @@ impl AddressBook {
                 let add_result = self.add_entry(section, name, value.as_str().ok_or_else(unquoted_value_error)?);
                 add_result
                     .map_err(|fault| format!("{section}.{}: {fault}", crate::transaction::text::visible_text(name)))?;
-                self.source.entries.insert((section, entry_key(section, name)));
+                self.source_file.loaded_sections_and_names.insert((section, normalise_entry_name(section, name)));
             }
         }
         let unknown_key = file.iter().map(|(key, _)| key).find(|key| !SECTIONS.contains(key));
@@ -95,8 +95,10 @@ impl AddressBook {
 
     fn has_entry(&self, section: &str, name: &str, value: &Item) -> bool {
         let expected = match section {
-            "parties" => self.parties.get(&entry_key(section, name)).map(|(_, party)| party),
-            _ => name.trim().parse().ok().and_then(|symbol| self.issuers.get(&symbol)),
+            "parties" => {
+                self.parties_by_normalised_name.get(&normalise_entry_name(section, name)).map(|(_, party)| party)
+            }
+            _ => name.trim().parse().ok().and_then(|symbol| self.default_issuers_by_symbol.get(&symbol)),
         };
         expected.is_some() && expected.copied() == value.as_str().and_then(|text| self.party(text).ok())
     }
@@ -107,11 +109,12 @@ impl AddressBook {
         table: &mut dyn TableLike,
         is_source: bool,
     ) -> Result<(), String> {
-        let is_new = |key: &String| !is_source || !self.source.entries.contains(&(section, key.clone()));
+        let is_new =
+            |key: &String| !is_source || !self.source_file.loaded_sections_and_names.contains(&(section, key.clone()));
         let mut present = BTreeSet::new();
         for (name, value) in table.iter() {
-            let key = entry_key(section, name);
-            let is_in_book = self.parties.contains_key(&key) && section == "parties"
+            let key = normalise_entry_name(section, name);
+            let is_in_book = self.parties_by_normalised_name.contains_key(&key) && section == "parties"
                 || self.assets().any(|asset| section == "assets" && asset.symbol.as_str() == key);
             if is_in_book && is_new(&key) && !self.has_entry(section, name, value) {
                 return Err(format!("{section}.{name} was concurrently set to a different value"));
@@ -119,7 +122,7 @@ impl AddressBook {
             present.insert(key);
         }
         for (name, value) in self.entries_of(section) {
-            let key = entry_key(section, &name);
+            let key = normalise_entry_name(section, &name);
             if is_new(&key) && !present.contains(&key) {
                 table.insert(&name, toml_edit::value(value));
             }
@@ -143,7 +146,7 @@ fn parse_document(text: &str) -> Result<DocumentMut, String> {
     text.trim_start_matches(BYTE_ORDER_MARK).parse().map_err(|fault| format!("{fault}{advice}"))
 }
 
-fn entry_key(section: &str, name: &str) -> String {
+fn normalise_entry_name(section: &str, name: &str) -> String {
     match section {
         "parties" => name::comparison_key(&name::normalise(name).unwrap_or_default()),
         _ => name.trim().to_owned(),

@@ -11,7 +11,7 @@ const NAME_BYTES_MAX: usize = 140;
 const SIMPLE_NAME_BYTES_MAX: usize = 63;
 /// Text with at least this number of consecutive hexadecimal digits is treated as a mistyped key instead of a name. The
 /// threshold exceeds the length of an LEI (20 characters) and of an IBAN (up to 34).
-const KEY_DIGITS_MIN: usize = 40;
+const MISTYPED_KEY_HEX_DIGITS_MIN: usize = 40;
 /// The ASCII punctuation allowed in a name. `@` and `=` are excluded because they are separators in arguments such as
 /// `USD@bank=shards:16:50`.
 const ALLOWED_PUNCTUATION: &str = " &.,/'\"-_()+:!*#";
@@ -29,7 +29,10 @@ pub(super) fn normalise(text: &str) -> Option<String> {
     }
     let key = comparison_key(&name);
     let is_like_address = key.starts_with("party1")
-        || key.replace(' ', "").split(|digit: char| !digit.is_ascii_hexdigit()).any(|run| run.len() >= KEY_DIGITS_MIN);
+        || key
+            .replace(' ', "")
+            .split(|digit: char| !digit.is_ascii_hexdigit())
+            .any(|run| run.len() >= MISTYPED_KEY_HEX_DIGITS_MIN);
     let is_valid = name.len() <= NAME_BYTES_MAX
         && name.starts_with(char::is_alphanumeric)
         && name.chars().all(|it| !it.is_ascii() || it.is_ascii_alphanumeric() || ALLOWED_PUNCTUATION.contains(it));
@@ -56,7 +59,7 @@ pub(super) fn comparison_key(name: &str) -> String {
 
 /// Converts a head office BIC between its 8-character and 11-character forms, by adding or removing the branch code
 /// `xxx`. Returns `None` if `key` is not such a BIC.
-pub(super) fn alternative_bic(key: &str) -> Option<String> {
+pub(super) fn equivalent_head_office_bic(key: &str) -> Option<String> {
     let short = key.strip_suffix("xxx").filter(|short| short.len() == 8).unwrap_or(key);
     let is_bic = short.len() == 8
         && short.bytes().all(|byte| byte.is_ascii_alphanumeric())
@@ -65,6 +68,6 @@ pub(super) fn alternative_bic(key: &str) -> Option<String> {
 }
 
 /// Strips accents, punctuation and leading zeros from a key. The result is used only to suggest similar names.
-pub(super) fn fuzzy_key(key: &str) -> impl Iterator<Item = char> {
+pub(super) fn simplify_for_fuzzy_match(key: &str) -> impl Iterator<Item = char> {
     key.nfd().filter(|character| character.is_alphanumeric()).skip_while(|digit| *digit == '0')
 }

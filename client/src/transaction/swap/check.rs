@@ -67,14 +67,14 @@ pub(super) fn check_before_signing(body: &Body, offer: &SwapOffer, own_share: &S
         funds.iter().map(|(origin, contract)| origin.output_id(contract)).collect()
     };
     require(
-        as_set(&own_funds_used) == as_set(&own_share.funds),
+        as_set(&own_funds_used) == as_set(&own_share.positions_and_grants),
         "the transaction does not use exactly the funds that this party contributed",
     )?;
     if is_injected(InjectedBug::SwapNetChangeUnchecked) {
         return Ok(());
     }
     check_net_change(movements, &offer.terms, &own_share.party)?;
-    check_positions(outputs, own_share)
+    check_received_positions(outputs, own_share)
 }
 
 fn check_notes(notes: &[Note], own_share: &SwapShare) -> Result<(), SwapFault> {
@@ -129,7 +129,7 @@ fn net_changes(
 
 /// Checks that the party receives the change positions that it requested, and the remainder of each asset in one
 /// position. Otherwise the correct total could arrive as thousands of tiny positions, or as a huge position and a debt.
-fn check_positions(outputs: &[Contract], own_share: &SwapShare) -> Result<(), SwapFault> {
+fn check_received_positions(outputs: &[Contract], own_share: &SwapShare) -> Result<(), SwapFault> {
     let mut pieces = own_share.change_positions.iter().peekable();
     let mut remainder_assets = BTreeSet::new();
     let mut created_positions =

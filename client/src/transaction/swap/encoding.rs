@@ -14,7 +14,7 @@ const BASE_FORMAT_VERSION: u8 = 1;
 const POLICY_FORMAT_VERSION: u8 = 2;
 /// An always invalid signature that marks a Borsh-encoded swap acceptance as containing an [`Authorization`]. The
 /// sentinel is needed because that encoding has no version field.
-const AUTHORIZATION_SENTINEL: Signature = Signature::from_bytes([0xff; 64]);
+const AUTHORIZATION_FORMAT_MARKER: Signature = Signature::from_bytes([0xff; 64]);
 /// The maximum size of a swap message. A message is at most slightly larger than the resulting transaction.
 const MESSAGE_BYTES_MAX: usize = Limits::V1.transaction_bytes_max + 1_024;
 
@@ -25,15 +25,16 @@ struct MessageKind {
     version_max: u8,
 }
 
-const OFFER: MessageKind = MessageKind { tag: b"seriatim offer..", name: "an offer", version_max: BASE_FORMAT_VERSION };
-const ACCEPTANCE: MessageKind =
+const OFFER_MESSAGE_KIND: MessageKind =
+    MessageKind { tag: b"seriatim offer..", name: "an offer", version_max: BASE_FORMAT_VERSION };
+const ACCEPTANCE_MESSAGE_KIND: MessageKind =
     MessageKind { tag: b"seriatim accept.", name: "an acceptance", version_max: POLICY_FORMAT_VERSION };
 
 impl SwapOffer {
     /// Encodes the offer for delivery to the counterparty.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        OFFER.encode(BASE_FORMAT_VERSION, self)
+        OFFER_MESSAGE_KIND.encode(BASE_FORMAT_VERSION, self)
     }
 
     /// Decodes an offer that [`Self::encode`] produced.
@@ -41,7 +42,7 @@ impl SwapOffer {
     /// # Errors
     /// If the bytes are not exactly one offer of a known version.
     pub fn decode(bytes: &[u8]) -> Result<Self, SwapFault> {
-        OFFER.decode(bytes, |_, content| borsh::from_slice(content))
+        OFFER_MESSAGE_KIND.decode(bytes, |_, content| borsh::from_slice(content))
     }
 }
 
@@ -50,9 +51,11 @@ impl SwapAcceptance {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         match &self.authorization {
-            Authorization::FoundingKey(signature) => ACCEPTANCE.encode(BASE_FORMAT_VERSION, &(&self.body, signature)),
+            Authorization::FoundingKey(signature) => {
+                ACCEPTANCE_MESSAGE_KIND.encode(BASE_FORMAT_VERSION, &(&self.body, signature))
+            }
             Authorization::Policy { id, signatures } => {
-                ACCEPTANCE.encode(POLICY_FORMAT_VERSION, &(&self.body, id, signatures))
+                ACCEPTANCE_MESSAGE_KIND.encode(POLICY_FORMAT_VERSION, &(&self.body, id, signatures))
             }
         }
     }
@@ -62,7 +65,7 @@ impl SwapAcceptance {
     /// # Errors
     /// If the bytes are not exactly one acceptance of a known version.
     pub fn decode(bytes: &[u8]) -> Result<Self, SwapFault> {
-        ACCEPTANCE.decode(bytes, |version, content| {
+        ACCEPTANCE_MESSAGE_KIND.decode(bytes, |version, content| {
             if version == BASE_FORMAT_VERSION {
                 let (body, signature) = borsh::from_slice(content)?;
                 return Ok(Self { body, authorization: Authorization::FoundingKey(signature) });
@@ -76,18 +79,18 @@ impl SwapAcceptance {
 impl BorshSerialize for SwapAcceptance {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         if let Authorization::FoundingKey(signature) = &self.authorization
-            && *signature != AUTHORIZATION_SENTINEL
+            && *signature != AUTHORIZATION_FORMAT_MARKER
         {
             return (&self.body, signature).serialize(writer);
         }
-        (&self.body, AUTHORIZATION_SENTINEL, &self.authorization).serialize(writer)
+        (&self.body, AUTHORIZATION_FORMAT_MARKER, &self.authorization).serialize(writer)
     }
 }
 
 impl BorshDeserialize for SwapAcceptance {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
         let (body, signature): (_, Signature) = BorshDeserialize::deserialize_reader(reader)?;
-        if signature == AUTHORIZATION_SENTINEL {
+        if signature == AUTHORIZATION_FORMAT_MARKER {
             return Ok(Self { body, authorization: Authorization::deserialize_reader(reader)? });
         }
         Ok(Self { body, authorization: Authorization::FoundingKey(signature) })
@@ -113,10 +116,12 @@ impl MessageKind {
                 format!("this is {name} of version {version}, but this binary reads up to version {version_max}")
             }
             Some([]) => format!("this is {name} that was truncated"),
-            None => match [OFFER, ACCEPTANCE].iter().find(|other| bytes.starts_with(other.tag)) {
-                Some(other) => format!("this is {}, not {name}", other.name),
-                None => format!("this is not {name}"),
-            },
+            None => {
+                match [OFFER_MESSAGE_KIND, ACCEPTANCE_MESSAGE_KIND].iter().find(|other| bytes.starts_with(other.tag)) {
+                    Some(other) => format!("this is {}, not {name}", other.name),
+                    None => format!("this is not {name}"),
+                }
+            }
         };
         Err(SwapFault::Unreadable(reason))
     }

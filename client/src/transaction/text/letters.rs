@@ -32,7 +32,9 @@ pub(super) fn unify_homoglyphs(text: &str) -> String {
     let is_only_in = |script, letter| (0..3).all(|other| homoglyph_in(other, letter).is_some() == (other == script));
     let only_script = |letter| (0..3).find(|script| is_only_in(*script, letter));
     let preferred_script = (1..3).find(|script| letters.iter().any(|letter| is_only_in(*script, *letter)));
-    for word in letters.split_mut(|character| script_of(*character).is_none() && !is_combining_mark(*character)) {
+    for word in
+        letters.split_mut(|character| unicode_script_index(*character).is_none() && !is_combining_mark(*character))
+    {
         let has_all = |script: usize, fits: fn(char) -> bool| {
             word.iter().all(|letter| is_combining_mark(*letter) || homoglyph_in(script, *letter).is_some_and(fits))
         };
@@ -74,7 +76,7 @@ pub(super) fn find_latin_imitation(text: &str) -> Option<char> {
     };
     let words = text.split(|character: char| !character.is_alphabetic());
     words
-        .filter(|word| word.chars().all(|it| script_of(it) == Some(0) || imitates(&it)))
+        .filter(|word| word.chars().all(|it| unicode_script_index(it) == Some(0) || imitates(&it)))
         .flat_map(str::chars)
         .find(imitates)
 }
@@ -84,7 +86,7 @@ fn is_unambiguously_armenian(letter: char) -> bool {
 }
 
 /// Returns the letter's script as a column of [`HOMOGLYPHS`]: 0 for Latin, 1 for Cyrillic and 2 for Greek.
-fn script_of(letter: char) -> Option<usize> {
+fn unicode_script_index(letter: char) -> Option<usize> {
     match letter {
         _ if !letter.is_alphabetic() => None,
         'A'..='z' | '\u{c0}'..='\u{2af}' | '\u{1e00}'..='\u{1eff}' => Some(0),
@@ -95,7 +97,7 @@ fn script_of(letter: char) -> Option<usize> {
 }
 
 fn homoglyph_in(script: usize, letter: char) -> Option<char> {
-    if script_of(letter) == Some(script) {
+    if unicode_script_index(letter) == Some(script) {
         return Some(letter);
     }
     // Map the Cyrillic letters palochka and straight U to the Latin `I` and `Y`. They are missing from the homoglyph

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use checker::Replay;
-use checker::attestation::{BATCHES_MAX, ProofStatistics};
+use checker::attestation::{BATCHES_PER_ATTESTATION_MAX, ProofStatistics};
 use ledger::Party;
 use ledger::batch::BatchRecord;
 use ledger::coverage::{BatchSet, ProofCoverage};
@@ -26,7 +26,7 @@ use crate::verification::trust::Trust;
 
 /// The approximate number of batches that one step of the audit fetches from the nodes when the archive does not have
 /// them.
-const NODE_SEGMENT_BATCH_COUNT: u64 = 4_096;
+const UNARCHIVED_BATCHES_PER_FETCH: u64 = 4_096;
 /// The maximum number of problems that an audit reports. Further problems are dropped, because the audit has already
 /// failed.
 const PROBLEMS_MAX: usize = 100;
@@ -45,11 +45,11 @@ pub struct AuditProgress {
     batch_count: u64,
     transaction_count: u64,
     signature_count: u64,
-    client_ordered_transaction_count: u64,
+    confirmed_seen_head_count: u64,
     attestation_count: u64,
     attested_batch_count: u64,
     attested_transaction_count: u64,
-    signature_attested_batch_count: u64,
+    batch_count_with_attested_signatures: u64,
     refuted_verdict_count: u64,
     inconclusive_verdict_count: u64,
     statistics: ProofStatistics,
@@ -61,8 +61,8 @@ impl AuditProgress {
     fn add_attestation_results(
         &mut self,
         AttestationResults {
-            audit,
-            signature_attested_batch_count: with_signatures,
+            partial_audit_summary: audit,
+            batch_count_with_attested_signatures: with_signatures,
             superseded_verdicts: superseded,
             unresolved_verdicts: unresolved,
             unattested_batches: unattested,
@@ -71,7 +71,7 @@ impl AuditProgress {
         self.attestation_count += audit.attestations;
         self.attested_batch_count += audit.attested_batches;
         self.attested_transaction_count += audit.attested_transactions;
-        self.signature_attested_batch_count += with_signatures;
+        self.batch_count_with_attested_signatures += with_signatures;
         self.refuted_verdict_count += audit.refuted;
         self.inconclusive_verdict_count += audit.inconclusive;
         self.statistics.add(&audit.statistics);
@@ -100,8 +100,8 @@ pub struct ArchiveAudit<'a> {
     proof_coverage: ProofCoverage,
     archive_contents: ArchiveContents,
     reader: EvidenceReader<'a>,
-    /// The replay results of the most recently audited range of batches. Up to `BATCHES_MAX` earlier batches are
-    /// included, because an attestation may start before that range.
+    /// The replay results of the most recently audited range of batches. Up to `BATCHES_PER_ATTESTATION_MAX` earlier
+    /// batches are included, because an attestation may start before that range.
     recent_batches: BTreeMap<u64, Replayed>,
     /// The attestations that were fetched from the nodes at the start of the audit, because the archive may not contain
     /// them yet.
@@ -129,10 +129,10 @@ impl<'a> ArchiveAudit<'a> {
         {
             return Err(super::invalid_range_error(options.first_batch..=last_batch, reached + 1, newest));
         }
-        let coverage = client.coverage(Consistency::Linearizable).await?;
+        let coverage = client.proof_coverage(Consistency::Linearizable).await?;
         let contents = archive.contents().await?.restrict_to_cluster_history(&coverage);
         let missing = BatchSet::from(reached + 1..=last_batch).difference(&contents.batches);
-        let unavailable_batches = missing.difference(&(coverage.earliest_evidence_batch..=u64::MAX).into());
+        let unavailable_batches = missing.difference(&(coverage.earliest_batch_with_evidence..=u64::MAX).into());
         if !unavailable_batches.is_empty() {
             let message = format!(
                 "the nodes have pruned {unavailable_batches}, which the archive does not have. `seriatim backups run --keep-log` copies them if a \
@@ -142,7 +142,7 @@ impl<'a> ArchiveAudit<'a> {
         }
         let has_gap = missing.first().is_some_and(|batch| Some(batch) < contents.batches.last());
         let unarchived_attestations =
-            client.attestations(if has_gap { 1 } else { contents.last_attestation + 1 }).await?;
+            client.attestations(if has_gap { 1 } else { contents.last_attestation_number + 1 }).await?;
         Ok(Self {
             // Read the archive's contents again, because attestations may have been archived and then pruned from the
             // nodes since the first read.
@@ -188,11 +188,12 @@ impl<'a> ArchiveAudit<'a> {
         }
         let end = self.archive_contents.batches.first_missing(first_batch).min(self.last_batch + 1);
         let mut archived_records =
-            if first_batch < end { self.archive.batches(first_batch).await? } else { Vec::new() };
+            if first_batch < end { self.archive.read_batches_from(first_batch).await? } else { Vec::new() };
         archived_records.retain(|record| record.head.batch < end);
 
         let Self { recent_batches, progress, reader, replay, .. } = self;
-        *recent_batches = recent_batches.split_off(&first_batch.saturating_sub(saturating::to_u64(BATCHES_MAX)));
+        *recent_batches =
+            recent_batches.split_off(&first_batch.saturating_sub(saturating::to_u64(BATCHES_PER_ATTESTATION_MAX)));
         let mut on_accepted = |record: &BatchRecord, replayed: Replayed| {
             on_batch(record);
             recent_batches.insert(record.head.batch, replayed);
@@ -203,13 +204,13 @@ impl<'a> ArchiveAudit<'a> {
         };
         if archived_records.is_empty() {
             reader
-                .replay_up_to(self.last_batch.min(first_batch + NODE_SEGMENT_BATCH_COUNT), replay, &mut on_accepted)
+                .replay_up_to(self.last_batch.min(first_batch + UNARCHIVED_BATCHES_PER_FETCH), replay, &mut on_accepted)
                 .await?;
         } else {
             reader.replay_archived(&archived_records, replay, &mut on_accepted)?;
         }
         progress.signature_count += std::mem::take(&mut reader.verified_signature_count);
-        progress.client_ordered_transaction_count += std::mem::take(&mut reader.client_ordered_transaction_count);
+        progress.confirmed_seen_head_count += std::mem::take(&mut reader.confirmed_seen_head_count);
         let found = self.check_segment_attestations(first_batch).await?;
         self.progress.add_attestation_results(found);
         Ok(true)
@@ -217,7 +218,7 @@ impl<'a> ArchiveAudit<'a> {
 
     async fn check_segment_attestations(&mut self, first: u64) -> Result<AttestationResults, Problem> {
         let last_batch = self.replay.frontier().batch;
-        let mut attestations = self.archive.attestations(first, last_batch).await?;
+        let mut attestations = self.archive.read_attestations(first, last_batch).await?;
         // Drop attestations that end after the last usable archived batch. An archive from before a restore also
         // contains attestations of batches that the restore discarded.
         attestations
@@ -245,7 +246,7 @@ impl<'a> ArchiveAudit<'a> {
             trust: self.trust,
             has_later_batches: true,
             current_provers: self.current_provers.clone(),
-            segment_end: Some(if last_batch < self.last_batch { last_batch } else { u64::MAX }),
+            segment_last_batch: Some(if last_batch < self.last_batch { last_batch } else { u64::MAX }),
         };
         let options = AuditOptions { first_batch: first.max(self.options.first_batch), ..self.options.clone() };
         Ok(check_attestations(&options, last_batch, &attestations, &history))
@@ -259,7 +260,12 @@ impl<'a> ArchiveAudit<'a> {
         let Self { mut progress, replay, trust, .. } = self;
         let head = self
             .client
-            .find_covering_head(self.options, trust.map(Trust::newest), replay.frontier(), &mut progress.problems)
+            .find_head_covering_frontier(
+                self.options,
+                trust.map(Trust::newest),
+                replay.frontier(),
+                &mut progress.problems,
+            )
             .await?;
         let mut report = AuditReport {
             audit: Audit {
@@ -279,11 +285,11 @@ impl<'a> ArchiveAudit<'a> {
             replay,
             head,
             signatures: progress.signature_count,
-            batches_attested_with_signatures: progress.signature_attested_batch_count,
+            batches_attested_with_signatures: progress.batch_count_with_attested_signatures,
             lies: self.reader.false_responses,
             superseded: progress.superseded_verdicts,
             unresolved: progress.unresolved_verdicts,
-            client_ordered_transactions: progress.client_ordered_transaction_count,
+            client_ordered_transactions: progress.confirmed_seen_head_count,
             unattested_batches: progress.unattested_batches,
             configuration_changes: progress.configuration_changes,
         };

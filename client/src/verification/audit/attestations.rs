@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use checker::attestation::{BATCHES_MAX, count_agreeing_provers};
+use checker::attestation::{BATCHES_PER_ATTESTATION_MAX, count_agreeing_provers};
 use checker::{Attestation, Verdict};
 use ledger::coverage::BatchSet;
 use ledger::{Hash, Party};
@@ -27,21 +27,21 @@ pub(super) struct ReplayedHistory<'a> {
     pub(super) current_provers: Option<(BTreeSet<Party>, ProverRemoval)>,
     /// For an archive audit, which works in segments (ranges of batches), the last batch of the current segment.
     /// Attestations that end after this batch are reported with a later segment.
-    pub(super) segment_end: Option<u64>,
+    pub(super) segment_last_batch: Option<u64>,
 }
 
 impl ReplayedHistory<'_> {
     fn should_report(&self, attestation: &Attestation) -> bool {
-        self.segment_end.is_none_or(|end| attestation.findings.statement.last_batch <= end)
+        self.segment_last_batch.is_none_or(|end| attestation.findings.statement.last_batch <= end)
     }
 }
 
 /// The result of checking the attestations that one node or archive provides for the audited batches.
 pub(super) struct AttestationResults {
     /// A partial audit summary, in which only the attestation fields are set.
-    pub(super) audit: Audit,
+    pub(super) partial_audit_summary: Audit,
     /// The number of attested batches whose attestations also cover signatures.
-    pub(super) signature_attested_batch_count: u64,
+    pub(super) batch_count_with_attested_signatures: u64,
     pub(super) superseded_verdicts: Vec<UnprovedVerdict>,
     pub(super) unresolved_verdicts: Vec<UnprovedVerdict>,
     pub(super) unattested_batches: BatchSet,
@@ -49,7 +49,7 @@ pub(super) struct AttestationResults {
 
 impl AttestationResults {
     fn is_complete(&self) -> bool {
-        self.audit.problems.is_empty() && self.audit.missing_batches == 0
+        self.partial_audit_summary.problems.is_empty() && self.partial_audit_summary.missing_batches == 0
     }
 }
 
@@ -86,7 +86,7 @@ impl Client {
             candidates.filter(|it| it.verify_signature(&options.provers).is_ok()).map(Attestation::hash).collect()
         };
         for _ in 1..self.endpoint_count() {
-            self.fail_over_from(self.current_endpoint_position());
+            self.fail_over_from(self.endpoint_cursor());
             let Ok(other_node) = self.attestations(from).await else { continue };
             let alternative = check_attestations(options, last_batch, &other_node, &history);
             if !alternative.is_complete() || !genuine(&first_list).is_subset(&genuine(&other_node)) {
@@ -121,8 +121,9 @@ pub(super) fn check_attestations(
     for attestation in collect_trusted_attestations(options, attestations, history, &mut audit) {
         by_end.entry(attestation.findings.statement.last_batch).or_default().push(attestation);
     }
-    // An attestation covers at most `BATCHES_MAX` batches, which bounds the search for a batch's attestations.
-    let span_max = saturating::to_u64(BATCHES_MAX);
+    // An attestation covers at most `BATCHES_PER_ATTESTATION_MAX` batches, which bounds the search for a batch's
+    // attestations.
+    let span_max = saturating::to_u64(BATCHES_PER_ATTESTATION_MAX);
     let required_prover_count = |replayed_batch: &Replayed| {
         options.required.max(history.trust.map_or(1, |trust| trust.provers_required(replayed_batch.after.epoch)))
     };
@@ -156,7 +157,7 @@ pub(super) fn check_attestations(
         {
             continue;
         }
-        let unproved_verdict = UnprovedVerdict::assess(found, history, |batch| is_proved(batch, |_| true));
+        let unproved_verdict = UnprovedVerdict::from_attestation(found, history, |batch| is_proved(batch, |_| true));
         if unproved_verdict.is_superseded() {
             superseded.push(unproved_verdict);
         } else if options.provers.contains(&unproved_verdict.prover)
@@ -170,8 +171,8 @@ pub(super) fn check_attestations(
         }
     }
     AttestationResults {
-        audit,
-        signature_attested_batch_count: batches_with_signatures,
+        partial_audit_summary: audit,
+        batch_count_with_attested_signatures: batches_with_signatures,
         superseded_verdicts: superseded,
         unresolved_verdicts: unresolved,
         unattested_batches: unattested,
@@ -222,7 +223,7 @@ fn collect_trusted_attestations<'a>(
     }
     // Skip the hash chain check in an archive audit. A restore forks a prover's chain of attestations, and the archive
     // contains both branches.
-    if history.segment_end.is_none() {
+    if history.segment_last_batch.is_none() {
         audit.problems.extend(chains.iter().filter_map(|(prover, chain)| find_chain_defect(prover, chain)));
     }
     chains.into_values().flatten().collect()

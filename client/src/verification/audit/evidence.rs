@@ -17,7 +17,7 @@ use seams::compiled_once;
 use seams::saturating;
 use tokio::time::{sleep, timeout};
 
-use super::{AuditFault, NodeLie, Replayed, RollbackMode, replay_prechecked_batch};
+use super::{AuditFault, BatchRollbackMode, NodeLie, Replayed, replay_prechecked_batch};
 use crate::connection::client::{Client, SecondOpinion, ServedBatch, Witnesses};
 
 /// The size limit for a group of consecutive batches whose signatures are verified together.
@@ -34,7 +34,7 @@ pub(super) struct EvidenceReader<'a> {
     pub(super) verified_signature_count: u64,
     /// The number of transactions whose signed `seen_head` field matches the replayed log, which proves that they were
     /// sequenced after that head.
-    pub(super) client_ordered_transaction_count: u64,
+    pub(super) confirmed_seen_head_count: u64,
     /// The first instance of false data from each faulty node.
     pub(super) false_responses: Vec<NodeLie>,
 }
@@ -83,7 +83,7 @@ impl Client {
         batch: u64,
         replay: Option<&Replay>,
     ) -> Result<(BatchRecord, Vec<NodeLie>), Problem> {
-        let (source, mut evidence) = self.evidence_and_source(batch).await?;
+        let (source, mut evidence) = self.stream_evidence_with_endpoint_index(batch).await?;
         let mut reader = EvidenceReader::new(self, 1);
         let record = reader.next_record(&mut evidence).await?;
         let versions = self.versions_of_batch(source, &record).await;
@@ -111,7 +111,7 @@ impl<'a> EvidenceReader<'a> {
             cross_check_nodes: Witnesses::new(client),
             node_count,
             verified_signature_count: 0,
-            client_ordered_transaction_count: 0,
+            confirmed_seen_head_count: 0,
             false_responses: Vec::new(),
         }
     }
@@ -126,7 +126,8 @@ impl<'a> EvidenceReader<'a> {
         let (client, mut failures) = (self.client, 0_u32);
         while replay.frontier().batch < last_batch {
             let resumed_after = replay.frontier().batch;
-            let open_result = client.try_each_node(|| client.evidence_and_source(resumed_after + 1), |_| true).await;
+            let open_result =
+                client.try_each_node(|| client.stream_evidence_with_endpoint_index(resumed_after + 1), |_| true).await;
             let (source, mut evidence) = open_result?;
             let problem = loop {
                 let (group, end) = self.read_batch_group(&mut evidence, last_batch - replay.frontier().batch).await;
@@ -168,7 +169,7 @@ impl<'a> EvidenceReader<'a> {
         };
         for group in records.split_inclusive(ends_group) {
             for (record, screened) in group.iter().zip(precheck_batches(group)) {
-                on_accepted(record, self.replay_batch(record, screened, replay, RollbackMode::Never)?);
+                on_accepted(record, self.replay_batch(record, screened, replay, BatchRollbackMode::Never)?);
             }
         }
         Ok(())
@@ -178,7 +179,7 @@ impl<'a> EvidenceReader<'a> {
         &mut self,
         evidence: &mut BoxStream<'static, Result<BatchRecord, Problem>>,
     ) -> Result<BatchRecord, Problem> {
-        match timeout(self.client.response_wait_max(), evidence.next()).await {
+        match timeout(self.client.node_response_timeout(), evidence.next()).await {
             Ok(Some(record)) => record,
             Ok(None) => Err(Problem::new(ProblemKind::OutcomeUnknown, "the node closed the evidence stream")),
             Err(_elapsed) => Err(Problem::new(ProblemKind::Timeout, "the node stopped sending evidence")),
@@ -226,7 +227,7 @@ impl<'a> EvidenceReader<'a> {
                     record,
                     screened,
                     replay,
-                    if is_conclusive { RollbackMode::Never } else { RollbackMode::OnFault },
+                    if is_conclusive { BatchRollbackMode::Never } else { BatchRollbackMode::OnFault },
                 ) {
                     Ok(replayed) => {
                         on_accepted(record, replayed);
@@ -249,13 +250,13 @@ impl<'a> EvidenceReader<'a> {
         record: &BatchRecord,
         screened: Result<PrecheckedBatch, TestimonyFault>,
         replay: &mut Replay,
-        rollback: RollbackMode,
+        rollback: BatchRollbackMode,
     ) -> Result<Replayed, AuditFault> {
         let signatures =
             screened.as_ref().map_or(0, |screened| screened.verified_signature_count().unwrap_or_default());
         let (replayed, client_ordered) = replay_prechecked_batch(record, screened, replay, rollback)?;
         self.verified_signature_count += signatures;
-        self.client_ordered_transaction_count += client_ordered;
+        self.confirmed_seen_head_count += client_ordered;
         Ok(replayed)
     }
 
@@ -275,7 +276,7 @@ impl<'a> EvidenceReader<'a> {
                 continue;
             }
             for screened in precheck_batches([&version.record]) {
-                match self.replay_batch(&version.record, screened, replay, RollbackMode::OnFault) {
+                match self.replay_batch(&version.record, screened, replay, BatchRollbackMode::OnFault) {
                     Ok(replayed) => {
                         self.record_faulty_nodes(version, &versions, &refuted);
                         return Ok((version.record.clone(), replayed));
@@ -290,7 +291,7 @@ impl<'a> EvidenceReader<'a> {
                 // Require a second node to serve the same invalid batch before blaming the ledger. With only one
                 // endpoint, require this only for invalid signatures or keys. A node could forge those, because signed
                 // heads cover outcomes but not signatures.
-                if self.client.endpoint_count() > 1 || version.needs_second_node(extract_counterexample(&fault)) {
+                if self.client.endpoint_count() > 1 || version.needs_cross_check(extract_counterexample(&fault)) {
                     self.require_second_node_confirmation(version, &describe_fault(&fault)).await?;
                 }
                 return Err(fault);

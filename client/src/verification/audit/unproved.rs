@@ -63,7 +63,11 @@ pub enum ProverRemoval {
 impl UnprovedVerdict {
     /// Evaluates an unproved attestation against the replay. `is_proved` returns whether enough trusted provers proved
     /// the replayed evidence of a batch.
-    pub(super) fn assess(numbered: &Numbered, history: &ReplayedHistory<'_>, is_proved: impl Fn(u64) -> bool) -> Self {
+    pub(super) fn from_attestation(
+        numbered: &Numbered,
+        history: &ReplayedHistory<'_>,
+        is_proved: impl Fn(u64) -> bool,
+    ) -> Self {
         let (prover, findings) = (numbered.attestation.prover, &numbered.attestation.findings);
         let statement = &findings.statement;
         let batches = || statement.first_batch..=statement.last_batch;

@@ -73,7 +73,7 @@ impl Trust {
         }));
         let replayed_keys = report.replay.governed_settings().map(LedgerKeys::of);
         if self.has_present_keys_in(report.replay.frontier().epoch) {
-            match (replayed_keys, &self.applied_changes) {
+            match (replayed_keys, &self.applied_governed_changes) {
                 (None, None) => {}
                 (Some(keys), _) if keys == self.keys => {}
                 (Some(keys), _) => {
@@ -93,7 +93,7 @@ impl Trust {
     /// `epoch` cannot compare the replayed governors with the trusted governors.
     #[must_use]
     pub fn has_present_keys_in(&self, epoch: u64) -> bool {
-        self.applied_changes.as_ref().is_none_or(|applied_changes| applied_changes.epoch <= epoch)
+        self.applied_governed_changes.as_ref().is_none_or(|applied_changes| applied_changes.epoch <= epoch)
     }
 }
 

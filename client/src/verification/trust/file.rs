@@ -157,13 +157,15 @@ impl TrustFile {
 /// Performs a three-way merge of an update: replaces `current` with `after`, but preserves any heads that were observed
 /// offline since `before`. Returns `false` without merging if `current` differs from `before` in any other way.
 fn merge_update(current: &mut Trust, before: &Trust, after: &Trust) -> bool {
-    if (Trust { uncompared_heads: before.uncompared_heads.clone(), ..current.clone() }) != *before {
+    if (Trust { heads_awaiting_consistency_proof: before.heads_awaiting_consistency_proof.clone(), ..current.clone() })
+        != *before
+    {
         return false;
     }
-    let observed_heads = std::mem::replace(current, after.clone()).uncompared_heads;
+    let observed_heads = std::mem::replace(current, after.clone()).heads_awaiting_consistency_proof;
     observed_heads
         .into_iter()
-        .filter(|head| !before.uncompared_heads.contains(head))
+        .filter(|head| !before.heads_awaiting_consistency_proof.contains(head))
         .for_each(|head| current.queue_head_for_comparison(head));
     true
 }

@@ -6,14 +6,14 @@ use ledger::{Hash, Head};
 
 use super::history::ApprovedRestore;
 use super::keys::{LedgerExtent, RetiredKeys};
-use super::{AppliedChanges, Fingerprint, LedgerKeys, Trust, TrustFault};
+use super::{AppliedGovernedChanges, Fingerprint, LedgerKeys, Trust, TrustFault};
 
 /// A verified sequence of configuration changes. Each change is signed by the governors that the previous change
 /// configured. The sequence does not prove that its first governors are trustworthy.
 #[derive(Debug)]
-pub(super) struct ChangeChain {
+pub(super) struct GovernedChangeChain {
     changes: Vec<SignedChange>,
-    applied_changes: AppliedChanges,
+    applied_changes: AppliedGovernedChanges,
 }
 
 /// The ledger's keys as reported by a node, before they are compared with the trusted keys.
@@ -25,19 +25,19 @@ pub(super) enum ReportedKeys {
     Unchanged,
     /// The node's governor-signed changes differ from those already applied. Contains the node's complete chain of
     /// changes.
-    Changed(ChangeChain),
+    Changed(GovernedChangeChain),
 }
 
 /// Governor-approved restores and retention periods, which can explain why no consistency proof connects two heads.
 #[derive(Debug, Default)]
-pub(super) struct ApprovedDiscontinuities {
+pub(super) struct ApprovedRestoreAndRetention {
     /// The earliest head to which the ledger was restored.
     pub(super) restored_head: Option<Head>,
     /// The shortest history retention period that was in force, in milliseconds.
     pub(super) history_retention_ms: Option<u64>,
 }
 
-impl ChangeChain {
+impl GovernedChangeChain {
     /// Verifies that `changes` are validly signed by the governors, belong to the same ledger as `head`, and form an
     /// unbroken chain.
     pub(super) fn verify(changes: Vec<SignedChange>, head: &Head) -> Result<Self, TrustFault> {
@@ -67,11 +67,11 @@ impl ChangeChain {
         }
         let last_change =
             previous.ok_or_else(|| TrustFault::FalseAnswer("it withholds the governors' changes".to_owned()))?;
-        let applied_changes = AppliedChanges {
-            hashes: changes.iter().map(|signed| signed.change.hash()).collect(),
-            prepared_at: last_change.prepared_at,
+        let applied_changes = AppliedGovernedChanges {
+            change_hashes: changes.iter().map(|signed| signed.change.hash()).collect(),
+            last_change_prepared_at: last_change.prepared_at,
             epoch: last_change.epoch.saturating_add(1),
-            epoch_max: last_change.epoch.saturating_add(1).saturating_add(joining),
+            approved_epoch_max: last_change.epoch.saturating_add(1).saturating_add(joining),
             incarnation: last_change.after.incarnation,
             history_retention_ms: last_change.after.keep_history_ms,
         };
@@ -93,13 +93,13 @@ fn count_admitted_nodes(change: &GovernedChange) -> u64 {
     change.after.voters.keys().filter(|node| !change.before.voters.contains_key(node)).map(|_| 1).sum()
 }
 
-impl AppliedChanges {
+impl AppliedGovernedChanges {
     /// Checks that the epoch of `head` is consistent with the applied governor-signed changes. A lower epoch means that
     /// the last change has not taken effect, and a higher epoch means that changes are being withheld.
     pub(super) fn check_epoch(&self, head: &Head) -> Result<(), TrustFault> {
         let reason = if head.epoch < self.epoch {
             "its last governor-signed change has not taken effect"
-        } else if head.epoch > self.epoch_max {
+        } else if head.epoch > self.approved_epoch_max {
             "it withholds some of the governors' changes"
         } else {
             return Ok(());
@@ -116,15 +116,15 @@ impl Trust {
         reported: &ReportedKeys,
         head: &Head,
         accepted: Option<Fingerprint>,
-    ) -> Result<ApprovedDiscontinuities, TrustFault> {
+    ) -> Result<ApprovedRestoreAndRetention, TrustFault> {
         let keep_history_ms =
-            self.applied_changes.as_ref().and_then(|applied_changes| applied_changes.history_retention_ms);
-        let (keys, approved_changes) = match (reported, &self.applied_changes) {
+            self.applied_governed_changes.as_ref().and_then(|applied_changes| applied_changes.history_retention_ms);
+        let (keys, approved_changes) = match (reported, &self.applied_governed_changes) {
             (ReportedKeys::Unchanged, _) => {
-                return Ok(ApprovedDiscontinuities { restored_head: None, history_retention_ms: keep_history_ms });
+                return Ok(ApprovedRestoreAndRetention { restored_head: None, history_retention_ms: keep_history_ms });
             }
             (ReportedKeys::Ungoverned(keys), None) if *keys == self.keys => {
-                return Ok(ApprovedDiscontinuities::default());
+                return Ok(ApprovedRestoreAndRetention::default());
             }
             (ReportedKeys::Ungoverned(keys), None) => {
                 (keys.clone(), Err("the ledger's keys have changed, and it has no governors to sign the change"))
@@ -140,7 +140,7 @@ impl Trust {
                      same name. No key that you trust has signed this change"),
             ),
             (ReportedKeys::Changed(chain), Some(applied_changes)) => {
-                (chain.keys(), self.approved_new_changes(applied_changes, chain))
+                (chain.keys(), self.find_new_approved_changes(applied_changes, chain))
             }
         };
         let fingerprint = keys.fingerprint(&self.cluster());
@@ -159,7 +159,7 @@ impl Trust {
         // Ignore restores that were approved before the newest trusted head. Either such a restore never took place, or
         // the old cluster continued to run.
         let restores = changes.clone().filter(|change| change.prepared_at >= self.newest_head.head.log_time);
-        let discontinuities = ApprovedDiscontinuities {
+        let discontinuities = ApprovedRestoreAndRetention {
             restored_head: restores.filter_map(|change| Some(change.restored?.head)).min_by_key(|head| head.batch),
             history_retention_ms: changes
                 .filter_map(|change| change.after.keep_history_ms)
@@ -172,19 +172,19 @@ impl Trust {
 
     /// Returns the new changes in `chain`, starting with the first change that the currently trusted governors have
     /// signed. If there is no such change, the error explains why.
-    fn approved_new_changes<'a>(
+    fn find_new_approved_changes<'a>(
         &self,
-        applied_changes: &AppliedChanges,
-        chain: &'a ChangeChain,
+        applied_changes: &AppliedGovernedChanges,
+        chain: &'a GovernedChangeChain,
     ) -> Result<&'a [SignedChange], &'static str> {
         let common = applied_changes
-            .hashes
+            .change_hashes
             .iter()
-            .zip(&chain.applied_changes.hashes)
+            .zip(&chain.applied_changes.change_hashes)
             .take_while(|(ours, theirs)| ours == theirs)
             .count();
         let new_changes = chain.changes.get(common..).unwrap_or_default();
-        if common == applied_changes.hashes.len() {
+        if common == applied_changes.change_hashes.len() {
             return Ok(new_changes);
         }
         // Look for a newer change that the trusted governors have signed, because the node's list of changes diverges
@@ -197,7 +197,7 @@ impl Trust {
                 false => change.restored.is_some(),
             };
             is_later
-                && change.prepared_at > applied_changes.prepared_at
+                && change.prepared_at > applied_changes.last_change_prepared_at
                 && signed.signers_among(governors) >= usize::from(governors.required)
         };
         match new_changes.iter().position(supersedes) {
@@ -227,7 +227,8 @@ impl Trust {
         let (mut retired, by_changes): (Vec<_>, Vec<_>) =
             self.retired_keys.drain(..).partition(|it| it.retiring_change_hash.is_none());
         let next = changes.first().map_or_else(|| self.keys.clone(), |first| LedgerKeys::of(&first.change.before));
-        if self.applied_changes.is_none() && !old.nodes.keys.is_empty() && nodes_or_provers_differ(&old, &next) {
+        if self.applied_governed_changes.is_none() && !old.nodes.keys.is_empty() && nodes_or_provers_differ(&old, &next)
+        {
             // No signed change records when the old keys were replaced, so estimate their last trusted epoch from the
             // known heads and changes.
             let replaced_by = changes.first().map_or(head.epoch, |first| first.change.epoch);
@@ -241,7 +242,7 @@ impl Trust {
                 nodes: old.nodes,
                 provers: old.provers,
                 last_epoch,
-                extent_max: last_trusted_extent,
+                trusted_up_to: last_trusted_extent,
                 retiring_change_hash: None,
             });
         }
@@ -257,7 +258,7 @@ impl Trust {
                 let previous_entry = by_changes
                     .iter()
                     .find(|it| (it.retiring_change_hash, &it.nodes) == (keys.retiring_change_hash, &keys.nodes));
-                keys.extent_max = previous_entry.and_then(|previous_entry| previous_entry.extent_max);
+                keys.trusted_up_to = previous_entry.and_then(|previous_entry| previous_entry.trusted_up_to);
                 retired.push(keys);
             }
             if let Some(restored_head) = change.restored.map(|point| point.head) {
@@ -272,17 +273,18 @@ impl Trust {
                 });
             }
         }
-        (self.retired_keys, self.applied_changes) = (retired, chain.map(|chain| chain.applied_changes.clone()));
+        (self.retired_keys, self.applied_governed_changes) =
+            (retired, chain.map(|chain| chain.applied_changes.clone()));
     }
 
     /// Restricts retired keys to the batches before `head`, if they were retired in an earlier epoch than that of
     /// `head`. Keys that already have a batch limit are unchanged.
-    pub(super) fn limit_retired_keys(&mut self, head: &Head) {
-        let before = LedgerExtent { batch: head.batch.saturating_sub(1), ..LedgerExtent::from_head(head) };
+    pub(super) fn expire_retired_keys_at_head(&mut self, head: &Head) {
+        let before = LedgerExtent { last_batch: head.batch.saturating_sub(1), ..LedgerExtent::from_head(head) };
         let keys_to_limit = self
             .retired_keys
             .iter_mut()
-            .filter(|retired| retired.extent_max.is_none() && retired.last_epoch < head.epoch);
+            .filter(|retired| retired.trusted_up_to.is_none() && retired.last_epoch < head.epoch);
         keys_to_limit.for_each(|retired| retired.limit_trust_to(before));
     }
 }
@@ -302,7 +304,7 @@ fn keys_retired_by(change: &GovernedChange) -> Vec<RetiredKeys> {
         nodes,
         provers,
         last_epoch,
-        extent_max: None,
+        trusted_up_to: None,
         retiring_change_hash: hash,
     };
     let continuing_nodes =

@@ -95,7 +95,7 @@ impl Trust {
     /// Returns the heads that were observed offline and still await a consistency check by [`Self::update`].
     #[must_use]
     pub fn uncompared(&self) -> &[SignedHead] {
-        &self.uncompared_heads
+        &self.heads_awaiting_consistency_proof
     }
 
     /// The unresolved conflict between two heads, if any.
@@ -124,7 +124,7 @@ impl Trust {
         // Look for a contradiction only among heads that the current nodes signed. A head signed by retired keys may be
         // forged, so it is not evidence of a fork.
         let contradicting_head =
-            self.uncompared_heads.iter().filter(contradicts).find(|known| current_nodes.signed(known));
+            self.heads_awaiting_consistency_proof.iter().filter(contradicts).find(|known| current_nodes.signed(known));
         if let Some(known) = Some(&self.newest_head).filter(contradicts).or(contradicting_head).cloned() {
             let batch = found.head.batch;
             if self.may_be_lost(&found.head) {
@@ -158,10 +158,11 @@ impl Trust {
     }
 
     pub(super) fn queue_head_for_comparison(&mut self, signed: SignedHead) {
-        if self.uncompared_heads.iter().all(|known| known.head != signed.head) {
-            self.uncompared_heads.push(signed);
+        if self.heads_awaiting_consistency_proof.iter().all(|known| known.head != signed.head) {
+            self.heads_awaiting_consistency_proof.push(signed);
         }
-        self.uncompared_heads.drain(..self.uncompared_heads.len().saturating_sub(UNCOMPARED_MAX));
+        self.heads_awaiting_consistency_proof
+            .drain(..self.heads_awaiting_consistency_proof.len().saturating_sub(UNCOMPARED_MAX));
     }
 
     pub(super) fn ensure_no_conflict(&self) -> Result<(), TrustFault> {

@@ -98,7 +98,7 @@ pub(super) struct RetiredKeys {
     pub(super) last_epoch: u64,
     /// The furthest point in the log for which the keys are trusted. This bound is needed because a signer can claim
     /// any epoch. `None` until a head of a later epoch is seen.
-    pub(super) extent_max: Option<LedgerExtent>,
+    pub(super) trusted_up_to: Option<LedgerExtent>,
     /// The hash of the governor-signed change that retired the keys, or `None` if the user explicitly accepted new keys
     /// instead.
     pub(super) retiring_change_hash: Option<Hash>,
@@ -112,35 +112,36 @@ impl RetiredKeys {
     pub(super) fn are_trusted_up_to(&self, end: &Frontier) -> bool {
         self.are_trusted_within(
             end.epoch,
-            LedgerExtent { batch: end.batch, transaction_count: end.next, log_time: end.log_time },
+            LedgerExtent { last_batch: end.batch, transaction_count: end.next, log_time: end.log_time },
         )
     }
 
     fn are_trusted_within(&self, epoch: u64, extent: LedgerExtent) -> bool {
-        epoch <= self.last_epoch && self.extent_max.is_none_or(|extent_max| extent.fieldwise_min(extent_max) == extent)
+        epoch <= self.last_epoch
+            && self.trusted_up_to.is_none_or(|extent_max| extent.fieldwise_min(extent_max) == extent)
     }
 
     pub(super) fn limit_trust_to(&mut self, extent: LedgerExtent) {
-        self.extent_max = Some(self.extent_max.map_or(extent, |extent_max| extent_max.fieldwise_min(extent)));
+        self.trusted_up_to = Some(self.trusted_up_to.map_or(extent, |extent_max| extent_max.fieldwise_min(extent)));
     }
 }
 
 /// The extent of a ledger's log: its last batch, transaction count and log time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize)]
 pub(super) struct LedgerExtent {
-    pub(super) batch: u64,
+    pub(super) last_batch: u64,
     pub(super) transaction_count: Sequence,
     pub(super) log_time: LogTime,
 }
 
 impl LedgerExtent {
     pub(super) const fn from_head(head: &Head) -> Self {
-        Self { batch: head.batch, transaction_count: head.size, log_time: head.log_time }
+        Self { last_batch: head.batch, transaction_count: head.size, log_time: head.log_time }
     }
 
     fn fieldwise_min(self, other: Self) -> Self {
         Self {
-            batch: self.batch.min(other.batch),
+            last_batch: self.last_batch.min(other.last_batch),
             transaction_count: self.transaction_count.min(other.transaction_count),
             log_time: self.log_time.min(other.log_time),
         }

@@ -14,17 +14,17 @@ use seams::compiled_once;
 use seams::saturating;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::follow::{ApprovedDiscontinuities, ChangeChain, ReportedKeys};
+use super::follow::{ApprovedRestoreAndRetention, GovernedChangeChain, ReportedKeys};
 use super::history::heads_contradict;
 use super::{Fingerprint, HeadConflict, HeadConflictKind, LedgerKeys, Trust, TrustFault};
 use crate::connection::client::Client;
 
 /// The deadline of each call to a node.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const NODE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The total time allowed for all requests to one node.
-const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+const TOTAL_TIMEOUT_PER_NODE: Duration = Duration::from_secs(60);
 /// How long to wait for the remaining nodes after the first valid response.
-const REMAINING_NODES_TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT_AFTER_FIRST_RESPONSE: Duration = Duration::from_secs(2);
 /// The maximum number of times that a node is polled for a head with enough signatures. A new head normally collects
 /// its signatures within 200 ms.
 const SIGNATURE_POLLS_MAX: u32 = 50;
@@ -95,7 +95,7 @@ enum HeadConsistency {
 }
 
 /// The trust state that results from one node's responses, with an accompanying value such as the update summary.
-type NodeResult<T> = Result<(Trust, T), TrustFault>;
+type NodeTrustResult<T> = Result<(Trust, T), TrustFault>;
 
 impl Trust {
     /// Creates a trust state from the keys that the nodes report.
@@ -112,7 +112,7 @@ impl Trust {
         Ok(trust)
     }
 
-    async fn fetch_from_node(node: Client, expected: Option<Fingerprint>) -> NodeResult<()> {
+    async fn fetch_from_node(node: Client, expected: Option<Fingerprint>) -> NodeTrustResult<()> {
         let (cluster, (reported, head)) = (node.fetch_cluster().await?, fetch_reported_keys(&node, None).await?);
         if (head.cluster, head.group) != (cluster.identity.cluster, cluster.identity.group) {
             return Err(TrustFault::FalseAnswer(
@@ -123,10 +123,10 @@ impl Trust {
             ledger_name: cluster.name,
             keys: LedgerKeys::default(),
             retired_keys: Vec::new(),
-            applied_changes: None,
+            applied_governed_changes: None,
             restores: Vec::new(),
             newest_head: SignedHead { head, signatures: Vec::new() },
-            uncompared_heads: Vec::new(),
+            heads_awaiting_consistency_proof: Vec::new(),
             conflict: None,
             past_conflicts: Vec::new(),
         };
@@ -138,8 +138,11 @@ impl Trust {
             return Err(TrustFault::OtherFingerprint { found, expected });
         }
         let newest = trust.poll_signed_head(&node, &head).await?;
-        trust.applied_changes.as_ref().map_or(Ok(()), |applied_changes| applied_changes.check_epoch(&newest.head))?;
-        trust.limit_retired_keys(&newest.head);
+        trust
+            .applied_governed_changes
+            .as_ref()
+            .map_or(Ok(()), |applied_changes| applied_changes.check_epoch(&newest.head))?;
+        trust.expire_retired_keys_at_head(&newest.head);
         Ok((Self { newest_head: newest, ..trust }, ()))
     }
 
@@ -167,17 +170,17 @@ impl Trust {
         }
     }
 
-    async fn update_from_node(&self, node: Client, acceptance: Acceptance) -> NodeResult<TrustUpdate> {
+    async fn update_from_node(&self, node: Client, acceptance: Acceptance) -> NodeTrustResult<TrustUpdate> {
         let (reported, head) = fetch_reported_keys(&node, Some(self)).await?;
         let mut next = self.clone();
         let mut warnings = Vec::new();
         let (discontinuities, new_head) = match next.apply_approved_keys(&reported, &head, acceptance.keys) {
             Ok(discontinuities) => (discontinuities, next.poll_signed_head(&node, &head).await?),
-            Err(unapproved) if acceptance.old_keys && self.applied_changes.is_none() => {
+            Err(unapproved) if acceptance.old_keys && self.applied_governed_changes.is_none() => {
                 match next.poll_signed_head(&node, &head).await {
                     Ok(new_head) => {
                         warnings.push(unapproved.to_string());
-                        (ApprovedDiscontinuities::default(), new_head)
+                        (ApprovedRestoreAndRetention::default(), new_head)
                     }
                     Err(TrustFault::Problem(problem)) => return Err(problem.into()),
                     Err(_) => return Err(unapproved),
@@ -193,10 +196,10 @@ impl Trust {
             current.ensure_head_not_discarded(&new_head.head)?;
         }
         let continuity = next.advance_newest_head(&node, &new_head, &discontinuities, acceptance).await?;
-        if let Some(applied_changes) = &next.applied_changes {
+        if let Some(applied_changes) = &next.applied_governed_changes {
             applied_changes.check_epoch(&new_head.head)?;
         }
-        next.limit_retired_keys(&new_head.head);
+        next.expire_retired_keys_at_head(&new_head.head);
         let mut update = TrustUpdate {
             differences: self.keys.differences(&next.keys),
             previous: self.newest_head.head,
@@ -238,7 +241,7 @@ impl Trust {
         &mut self,
         node: &Client,
         new_head: &SignedHead,
-        discontinuities: &ApprovedDiscontinuities,
+        discontinuities: &ApprovedRestoreAndRetention,
         acceptance: Acceptance,
     ) -> Result<Continuity, TrustFault> {
         let previous_head = self.newest_head.clone();
@@ -298,7 +301,7 @@ impl Trust {
         acceptance: Acceptance,
         update: &mut TrustUpdate,
     ) -> Result<(), TrustFault> {
-        let (waiting, newest) = (std::mem::take(&mut self.uncompared_heads), self.newest_head.clone());
+        let (waiting, newest) = (std::mem::take(&mut self.heads_awaiting_consistency_proof), self.newest_head.clone());
         let pending: FuturesOrdered<_> =
             waiting.iter().map(|known| check_head_consistency(node, &known.head, &newest.head)).collect();
         let results: Vec<_> = pending.collect().await;
@@ -356,7 +359,7 @@ async fn fetch_reported_keys(node: &Client, trust: Option<&Trust>) -> Result<(Re
         (status, changes) = node.signed_changes(1, Consistency::Linearizable).await?;
         trust.map_or(Ok(()), |trust| trust.check_same_ledger(&status.head))?;
     }
-    Ok((ReportedKeys::Changed(ChangeChain::verify(changes, &status.head)?), status.head))
+    Ok((ReportedKeys::Changed(GovernedChangeChain::verify(changes, &status.head)?), status.head))
 }
 
 /// Fetches the keys from a node whose binary predates protocol 8, and therefore does not support governors.
@@ -418,10 +421,11 @@ async fn select_newest_result<T, F>(
     query: impl Fn(Client) -> F,
 ) -> Result<(Trust, T, Vec<String>), TrustFault>
 where
-    F: Future<Output = NodeResult<T>>,
+    F: Future<Output = NodeTrustResult<T>>,
 {
     let (mut valid_results, mut faults) = (Vec::new(), Vec::new());
-    let mut unreachable_nodes: Vec<String> = client.each(CALL_TIMEOUT).iter().map(Client::endpoint_name).collect();
+    let mut unreachable_nodes: Vec<String> =
+        client.each(NODE_REQUEST_TIMEOUT).iter().map(Client::endpoint_name).collect();
     for (name, response) in query_all_nodes(client, query).await? {
         unreachable_nodes.retain(|other| *other != name || matches!(response, Err(TrustFault::Problem(_))));
         match response {
@@ -452,7 +456,8 @@ where
         }
     }
     let trust =
-        check_other_heads(client, trust, valid_results.into_iter().map(|(_, other, _)| other.newest_head)).await?;
+        check_heads_against_newest(client, trust, valid_results.into_iter().map(|(_, other, _)| other.newest_head))
+            .await?;
     let warnings = faults
         .iter()
         .filter(|(_, fault)| !matches!(fault, TrustFault::Problem(_)))
@@ -468,7 +473,7 @@ where
 
 /// Checks that the other nodes' heads are in the history of the newest head. Heads for which no proof is available are
 /// queued for the next update.
-async fn check_other_heads(
+async fn check_heads_against_newest(
     client: &Client,
     mut trust: Trust,
     others: impl Iterator<Item = SignedHead>,
@@ -518,13 +523,13 @@ fn severity(fault: &TrustFault) -> u8 {
 async fn query_all_nodes<T, F>(
     client: &Client,
     query: impl Fn(Client) -> F,
-) -> Result<Vec<(String, NodeResult<T>)>, Problem>
+) -> Result<Vec<(String, NodeTrustResult<T>)>, Problem>
 where
-    F: Future<Output = NodeResult<T>>,
+    F: Future<Output = NodeTrustResult<T>>,
 {
     // wait for at least one reachable node, with the client's normal deadline
     client.fetch_cluster().await?;
-    let nodes = client.each(CALL_TIMEOUT).into_iter().zip(client.survey().await?);
+    let nodes = client.each(NODE_REQUEST_TIMEOUT).into_iter().zip(client.survey().await?);
     let query = &query;
     let query_with_retries = |(node, _): (Client, _)| async move {
         let mut response = query(node.clone()).await;
@@ -537,10 +542,10 @@ where
         (node.endpoint_name(), response)
     };
     let mut pending: FuturesUnordered<_> = nodes.filter(|(_, found)| found.is_ok()).map(query_with_retries).collect();
-    let (mut responses, mut deadline) = (Vec::new(), Instant::now() + NODE_TIMEOUT);
+    let (mut responses, mut deadline) = (Vec::new(), Instant::now() + TOTAL_TIMEOUT_PER_NODE);
     while let Ok(Some((name, response))) = timeout_at(deadline, pending.next()).await {
         if response.is_ok() {
-            deadline = deadline.min(Instant::now() + REMAINING_NODES_TIMEOUT);
+            deadline = deadline.min(Instant::now() + TIMEOUT_AFTER_FIRST_RESPONSE);
         }
         responses.push((name, response));
     }

@@ -50,8 +50,10 @@ pub(super) fn check_settlement_claims(
         };
         match checker.check(claimed) {
             Ok(()) => {
-                let (caveats, unchecked) =
-                    (checker.unverified_claims.unprovable_claims.clone(), checker.unverified_claims.into_sentences());
+                let (caveats, unchecked) = (
+                    checker.unverified_claims.unprovable_claims.clone(),
+                    checker.unverified_claims.into_descriptions(),
+                );
                 file.unprovable_claims = caveats;
                 file.subject = Some(settlement.id);
                 file.unchecked.extend(unchecked);
@@ -151,7 +153,7 @@ impl UnverifiedClaims {
         self.unprovable_claims.push(describe_claim(claim));
     }
 
-    fn into_sentences(self) -> Vec<String> {
+    fn into_descriptions(self) -> Vec<String> {
         let names = self
             .parties_by_name
             .iter()

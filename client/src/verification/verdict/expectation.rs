@@ -29,8 +29,8 @@ struct ExpectedLeg {
 /// Criteria that select settlements in a verified file, and the state that they must have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SettlementExpectation {
-    state: Option<ProofVerdict>,
-    reference: Option<(String, Option<Party>)>,
+    expected_verdict: Option<ProofVerdict>,
+    reference_and_owner: Option<(String, Option<Party>)>,
     legs: Vec<ExpectedLeg>,
 }
 
@@ -74,14 +74,14 @@ impl SettlementExpectation {
     /// transaction.
     #[must_use]
     pub fn state(self, state: ProofVerdict) -> Self {
-        Self { state: Some(state), ..self }
+        Self { expected_verdict: Some(state), ..self }
     }
 
     /// Restricts the expectation to settlements with this reference, or with a different spelling that looks the same.
     /// Any party can use any reference, so also specify the reference's `owner` or the legs.
     #[must_use]
     pub fn reference(self, reference: &str, owner: Option<Party>) -> Self {
-        Self { reference: Some((reference.to_owned(), owner)), ..self }
+        Self { reference_and_owner: Some((reference.to_owned(), owner)), ..self }
     }
 
     /// Adds an expected leg. A settlement matches only if it has exactly the expected legs, in any order.
@@ -102,7 +102,7 @@ impl VerifiedFile {
     pub fn expect(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
         let matching_settlements = self.filter_by_legs(self.filter_by_reference(expectation)?, expectation)?;
         let found = self.verdict_on(&matching_settlements);
-        match expectation.state {
+        match expectation.expected_verdict {
             Some(ProofVerdict::Committed) if found != ProofVerdict::Failed => Ok(matching_settlements),
             Some(expected) if expected != found => Err(UnmetExpectation::State { found, expected }),
             Some(_) | None => Ok(matching_settlements),
@@ -123,7 +123,7 @@ impl VerifiedFile {
         &self,
         expectation: &SettlementExpectation,
     ) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
-        let Some((expected_reference, owner)) = &expectation.reference else { return Ok(self.about()) };
+        let Some((expected_reference, owner)) = &expectation.reference_and_owner else { return Ok(self.about()) };
         let has_reference = |settlement: &&ProvedSettlement| {
             let mut given = settlement.references.iter();
             given.any(|(party, given)| {

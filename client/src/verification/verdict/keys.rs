@@ -40,20 +40,20 @@ pub trait KeySource {
 pub struct FixedKeys {
     nodes: TrustedNodes,
     provers: Vec<Party>,
-    provers_required: usize,
+    required_prover_count: usize,
 }
 
 impl FixedKeys {
     /// Creates a key source that trusts these nodes and requires no attestations.
     #[must_use]
     pub const fn new(nodes: TrustedNodes) -> Self {
-        Self { nodes, provers: Vec::new(), provers_required: 0 }
+        Self { nodes, provers: Vec::new(), required_prover_count: 0 }
     }
 
     /// Adds the requirement that at least `required` of these provers have proved each batch.
     #[must_use]
     pub fn with_provers(self, provers: Vec<Party>, required: usize) -> Self {
-        Self { provers, provers_required: required, ..self }
+        Self { provers, required_prover_count: required, ..self }
     }
 }
 
@@ -63,7 +63,7 @@ impl KeySource for FixedKeys {
     }
 
     fn provers_for(&mut self, _head: &Head, _attestations: &[&Attestation]) -> (Vec<Party>, usize) {
-        (self.provers.clone(), self.provers_required)
+        (self.provers.clone(), self.required_prover_count)
     }
 }
 

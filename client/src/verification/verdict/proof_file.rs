@@ -46,7 +46,7 @@ impl ProofFile {
     /// Returns the id of the settlement that `event` belongs to, for use as a proof file's `subject` field.
     #[doc(hidden)]
     #[must_use]
-    pub fn subject_of(event: &ledger::SettlementEvent) -> Hash {
+    pub fn settlement_id_of(event: &ledger::SettlementEvent) -> Hash {
         settlement_id(event)
     }
 

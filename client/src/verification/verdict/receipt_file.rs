@@ -17,10 +17,10 @@ use crate::verification::proof::{TrustedPolicies, decode_and_verify_transaction,
 #[derive(Debug, Clone)]
 pub struct ReceiptFile {
     receipt: Receipt,
-    transaction: Option<Vec<u8>>,
+    encoded_transaction: Option<Vec<u8>>,
     asset_descriptions: Vec<SignedDescription>,
     policies: Vec<SignedPolicyStatement>,
-    readable_fields: JsonFields,
+    human_readable_fields: JsonFields,
 }
 
 impl ReceiptFile {
@@ -39,7 +39,13 @@ impl ReceiptFile {
             content::take_field(&mut readable_fields, "descriptions", "list of descriptions")?.unwrap_or_default();
         let policies =
             content::take_field(&mut readable_fields, "policies", "list of policy statements")?.unwrap_or_default();
-        Ok(Self { receipt, transaction, asset_descriptions: descriptions, policies, readable_fields })
+        Ok(Self {
+            receipt,
+            encoded_transaction: transaction,
+            asset_descriptions: descriptions,
+            policies,
+            human_readable_fields: readable_fields,
+        })
     }
 
     /// Returns the file's receipt without verifying it.
@@ -55,12 +61,12 @@ impl ReceiptFile {
     /// If a signature or proof is invalid, too few trusted nodes have signed, or a human-readable field is incorrect or
     /// cannot be checked.
     pub fn verify(&self, keys: &mut dyn KeySource, book: &AddressBook) -> Result<VerifiedFile, InvalidFile> {
-        let mut readable_fields = self.readable_fields.clone();
+        let mut readable_fields = self.human_readable_fields.clone();
         let (settlement, earlier) =
             (readable_fields.remove("settlement"), readable_fields.remove("earlier_transactions"));
         let has_events =
             readable_fields.get("events").is_some_and(|events| events.as_array().is_none_or(|it| !it.is_empty()));
-        if self.transaction.is_none() && (has_events || settlement.is_some() || earlier.is_some()) {
+        if self.encoded_transaction.is_none() && (has_events || settlement.is_some() || earlier.is_some()) {
             return Err(InvalidFile::Uncheckable {
                 member: "the stated parties, amounts and references".to_owned(),
                 why: "the file does not include the transaction (transaction_canonical). Download the complete file"
@@ -100,7 +106,7 @@ impl ReceiptFile {
         let policies =
             TrustedPolicies::verify(&self.policies, &nodes, keys.present_nodes().as_ref()).map_err(invalid)?;
         let transaction =
-            self.transaction.as_ref().map(|bytes| decode_and_verify_transaction(bytes, receipt, &policies));
+            self.encoded_transaction.as_ref().map(|bytes| decode_and_verify_transaction(bytes, receipt, &policies));
         let transaction = transaction.transpose().map_err(invalid)?;
         keys.accept_head(&receipt.head).map_err(InvalidFile::Untrusted)?;
         let verified_transaction = VerifiedTransaction {

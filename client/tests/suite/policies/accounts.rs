@@ -104,7 +104,7 @@ async fn a_key_rotation_preserves_an_accounts_secret_offers_and_proposals() -> R
     let acceptance = expect_message(bob.countersign("S-1", &sale, &offer).await?);
     let swapped_arguments = alice.rotate_key(public_key(11), Arc::new(key(1))).await;
     assert_eq!(swapped_arguments.unwrap_err().kind(), ErrorKind::Invalid);
-    let secret = local.client().marker_secret(&key(1)).await?;
+    let secret = local.client().derive_stop_marker_secret(&key(1)).await?;
     for _ in 0..2 {
         let rotation = alice.rotate_key(public_key(1), Arc::new(key(11))).await?;
         assert_eq!((rotation.changes.len(), rotation.marker_secret), (1, Some(secret)));

@@ -106,7 +106,7 @@ impl InMemoryCheckpoint {
 ///
 /// # Errors
 /// If the replay is inside a batch, or its archive or the writer fails.
-pub fn write(replay: &Replay, mut out: impl Write) -> io::Result<()> {
+pub fn write_checkpoint(replay: &Replay, mut out: impl Write) -> io::Result<()> {
     let memory =
         InMemoryCheckpoint::from_replay(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
     match replay.archive() {

@@ -10,7 +10,7 @@ use ledger::policy::{
     PublicKey, Quorum, SignedPolicyChange,
 };
 
-use super::BatchTime;
+use super::BatchTimestamps;
 
 /// The permitted range for a policy's key recovery delay, in milliseconds: one second to 365 days.
 const RECOVERY_DELAY_RANGE_MS: RangeInclusive<u64> = 1_000..=31_536_000_000;
@@ -38,7 +38,11 @@ pub(super) fn check_signer(current: Option<&PolicyState>, authorization: &Author
     require(is_quorum_met(spend, signatures), "too few spend keys have signed")
 }
 
-pub(super) fn check_change(current: Option<&PolicyState>, signed: &SignedPolicyChange, time: BatchTime) -> RuleResult {
+pub(super) fn check_change(
+    current: Option<&PolicyState>,
+    signed: &SignedPolicyChange,
+    time: BatchTimestamps,
+) -> RuleResult {
     let SignedPolicyChange { change, signatures, .. } = signed;
     require(change.previous == current.map(|state| state.id), "the named policy is not in force")?;
     let founding_policy = Policy::single(change.party.into());
@@ -73,7 +77,7 @@ pub(super) fn next_state(
     current: Option<&PolicyState>,
     change: &PolicyChange,
     sequence: Sequence,
-    time: BatchTime,
+    time: BatchTimestamps,
 ) -> Option<PolicyState> {
     let revision = current.map_or(0, |state| state.revision).saturating_add(1);
     let new_policy = match &change.action {

@@ -46,27 +46,27 @@ pub(super) fn touches_output(entry: &Entry, output: &Touched) -> bool {
 /// for a command that the ledger reports as rejected.
 #[derive(Debug, Clone, Default)]
 struct TransactionOutputIndexes {
-    indexes: Vec<usize>,
+    touched_output_indexes: Vec<usize>,
     input_count: usize,
     /// The number of outputs that the transaction reads: its inputs plus its reference inputs.
-    read_count: usize,
+    input_and_reference_count: usize,
 }
 
 impl TransactionOutputIndexes {
     fn inputs(&self) -> &[usize] {
-        self.indexes.get(..self.input_count).unwrap_or_default()
+        self.touched_output_indexes.get(..self.input_count).unwrap_or_default()
     }
 
-    fn references(&self) -> &[usize] {
-        self.indexes.get(self.input_count..self.read_count).unwrap_or_default()
+    fn reference_inputs(&self) -> &[usize] {
+        self.touched_output_indexes.get(self.input_count..self.input_and_reference_count).unwrap_or_default()
     }
 
     fn inputs_and_references(&self) -> &[usize] {
-        self.indexes.get(..self.read_count).unwrap_or_default()
+        self.touched_output_indexes.get(..self.input_and_reference_count).unwrap_or_default()
     }
 
     fn outputs(&self) -> &[usize] {
-        self.indexes.get(self.read_count..).unwrap_or_default()
+        self.touched_output_indexes.get(self.input_and_reference_count..).unwrap_or_default()
     }
 }
 
@@ -94,7 +94,7 @@ pub(super) struct ChunkExecutor<'a> {
     has_commands: bool,
     position_changes: PositionChanges,
     /// Terms that have settled in the chunk so far, with the transactions that settled them.
-    settled_terms: BTreeMap<TermsId, TransactionId>,
+    settling_transactions_by_terms: BTreeMap<TermsId, TransactionId>,
     /// The index list and undo log of the previous transaction, which are reused to avoid allocations.
     reusable_buffers: (Vec<usize>, UndoLog),
 }
@@ -118,7 +118,7 @@ impl<'a> ChunkExecutor<'a> {
             output_states: chunk.touched.iter().map(|output| output.before).collect(),
             has_commands,
             position_changes: PositionChanges::default(),
-            settled_terms: BTreeMap::new(),
+            settling_transactions_by_terms: BTreeMap::new(),
             reusable_buffers: (Vec::new(), UndoLog::default()),
         })
     }
@@ -128,7 +128,7 @@ impl<'a> ChunkExecutor<'a> {
         for unit in self.chunk.units() {
             self.check_transaction_or_group(unit)?;
         }
-        Ok((self.check_final_state()?, self.settled_terms))
+        Ok((self.check_final_state()?, self.settling_transactions_by_terms))
     }
 
     fn entry(&self, index: usize) -> &'a Entry {
@@ -187,7 +187,7 @@ impl<'a> ChunkExecutor<'a> {
         undo.previous_output_states.clear();
         undo.position_changes.clear();
         undo.settled_terms.clear();
-        self.reusable_buffers = (slots.indexes, undo);
+        self.reusable_buffers = (slots.touched_output_indexes, undo);
         Ok(())
     }
 
@@ -282,7 +282,11 @@ impl<'a> ChunkExecutor<'a> {
                 for (origin, contract) in commands::outputs_with_origins(entry.id(), outputs) {
                     index_buffer.push(find(&origin, contract)?);
                 }
-                Ok(TransactionOutputIndexes { indexes: index_buffer, input_count: inputs.len(), read_count })
+                Ok(TransactionOutputIndexes {
+                    touched_output_indexes: index_buffer,
+                    input_count: inputs.len(),
+                    input_and_reference_count: read_count,
+                })
             }
             Intent::Command(command) => self.find_command_output_indexes(entry, command, find),
         }
@@ -320,7 +324,11 @@ impl<'a> ChunkExecutor<'a> {
         for output in outputs {
             all.push(output?);
         }
-        Ok(TransactionOutputIndexes { indexes: all, input_count: consumed, read_count: consumed })
+        Ok(TransactionOutputIndexes {
+            touched_output_indexes: all,
+            input_count: consumed,
+            input_and_reference_count: consumed,
+        })
     }
 
     fn output_state(&self, slot: usize) -> Fate {
@@ -402,7 +410,7 @@ impl<'a> ChunkExecutor<'a> {
                 Fate::Spent { by: winner } => return Err(Rejection::InputSpent { input, output, winner }),
             }
         }
-        for (position, slot) in slots.references().iter().enumerate() {
+        for (position, slot) in slots.reference_inputs().iter().enumerate() {
             let (reference, output) = (to_u16(position), self.output_id(*slot));
             match self.output_state(*slot) {
                 Fate::Live { .. } => {}
@@ -416,11 +424,11 @@ impl<'a> ChunkExecutor<'a> {
     /// Returns the ledger's reported `TermsSettled` or `NoteRepeated` rejection if this replay has no history, and
     /// `None` otherwise. Without history, the replay cannot check for earlier use, so it assumes that the rejection is
     /// correct.
-    fn assumed_duplicate_rejection(&self, entry: &Entry) -> Option<Rejection> {
+    fn unverifiable_duplicate_rejection(&self, entry: &Entry) -> Option<Rejection> {
         let RecordedOutcome::Rejected(reason) = &entry.outcome else { return None };
         let body = &entry.received.transaction().body;
         let refers_to_this_transaction = if let Rejection::TermsSettled { terms, .. } = reason {
-            rules::proposed_or_settled_terms(&body.intent).contains_key(terms)
+            rules::settle_flags_by_terms(&body.intent).contains_key(terms)
         } else {
             matches!(reason, Rejection::NoteRepeated { note, .. } if usize::from(*note) < body.notes.len())
         };
@@ -431,20 +439,22 @@ impl<'a> ChunkExecutor<'a> {
     /// Rejects the transaction if any of its terms have already settled, or any of its notes were already committed.
     /// Otherwise records its settled terms and notes, so that they cannot be used again.
     fn check_and_record_terms(&mut self, entry: &Entry, undo: &mut UndoLog) -> Result<(), Rejection> {
-        if let Some(reason) = self.assumed_duplicate_rejection(entry) {
+        if let Some(reason) = self.unverifiable_duplicate_rejection(entry) {
             return Err(reason);
         }
         if !self.state.forbids_repeat_settlement() {
             return Ok(());
         }
-        let open = rules::proposed_or_settled_terms(&entry.received.transaction().body.intent);
-        let winner = |key: &TermsId| self.settled_terms.get(key).copied().or_else(|| self.state.settled_by(key));
+        let open = rules::settle_flags_by_terms(&entry.received.transaction().body.intent);
+        let winner = |key: &TermsId| {
+            self.settling_transactions_by_terms.get(key).copied().or_else(|| self.state.settling_transaction(key))
+        };
         for terms in open.keys() {
             if let Some(winner) = winner(terms) {
                 return Err(Rejection::TermsSettled { terms: *terms, winner });
             }
         }
-        let notes = notes::indexes_by_id(&entry.received.transaction().body);
+        let notes = notes::note_indexes_by_id(&entry.received.transaction().body);
         for (id, note) in &notes {
             if let Some(winner) = winner(&id.index_key()) {
                 return Err(Rejection::NoteRepeated { note: *note, winner });
@@ -452,7 +462,7 @@ impl<'a> ChunkExecutor<'a> {
         }
         let newly_settled_terms = open.into_iter().filter_map(|(terms, settles)| settles.then_some(terms));
         for terms in newly_settled_terms.chain(notes.keys().map(ledger::NoteId::index_key)) {
-            self.settled_terms.insert(terms, entry.id());
+            self.settling_transactions_by_terms.insert(terms, entry.id());
             undo.settled_terms.push(terms);
         }
         Ok(())
@@ -473,7 +483,7 @@ impl<'a> ChunkExecutor<'a> {
             // the chunk lists, so it cannot determine the payer's funds.
             return Err(reason.clone());
         }
-        if let Some(reason) = self.assumed_duplicate_rejection(entry) {
+        if let Some(reason) = self.unverifiable_duplicate_rejection(entry) {
             return Err(reason);
         }
         let base = self.state.position_index();
@@ -486,7 +496,7 @@ impl<'a> ChunkExecutor<'a> {
         if matches_reported_inputs {
             self.apply_transaction(entry, slots, undo);
         } else {
-            self.apply_unlisted_command(entry, command, &chosen, undo);
+            self.apply_command_tentatively(entry, command, &chosen, undo);
         }
         Ok(ids)
     }
@@ -494,7 +504,7 @@ impl<'a> ChunkExecutor<'a> {
     /// Tentatively applies a command whose inputs and outputs may be missing from the chunk's evidence. This happens
     /// when a later transaction causes the command's atomic group to be rejected. The transactions in between must
     /// still see the command's effects.
-    fn apply_unlisted_command(
+    fn apply_command_tentatively(
         &mut self,
         entry: &Entry,
         command: &Command,
@@ -546,7 +556,7 @@ impl<'a> ChunkExecutor<'a> {
         }
         undo.position_changes.into_iter().rev().for_each(|before| self.position_changes.undo(before));
         undo.settled_terms.iter().for_each(|terms| {
-            self.settled_terms.remove(terms);
+            self.settling_transactions_by_terms.remove(terms);
         });
     }
 

@@ -13,22 +13,23 @@ impl ReplayState {
     /// number of transaction rows has doubled since the last compaction.
     pub(crate) fn prune_to(&mut self, retention: &ReplayedHistory) {
         self.references_retained_from = retention.first_reference();
-        if (retention.first(), retention.first_batch()) == (self.first_retained_position, self.first_retained_batch) {
+        if (retention.first(), retention.first_batch()) == (self.first_retained_log_position, self.first_retained_batch)
+        {
             return;
         }
-        (self.first_retained_position, self.first_retained_batch) = (retention.first(), retention.first_batch());
+        (self.first_retained_log_position, self.first_retained_batch) = (retention.first(), retention.first_batch());
         // The root of the empty log is common to every ledger, so it is never pruned.
         self.roots_by_log_size
             .retain(|size, (_, batch)| *batch >= retention.first_batch() || *size == Sequence::default());
         if self.transaction_ids.len() > self.row_count_after_compaction.saturating_mul(2) {
-            self.compact_before(self.first_retained_position);
+            self.compact_before(self.first_retained_log_position);
         }
     }
 
     /// Compacts the in-memory tables by dropping the history before the log position `first`. Unspent outputs and the
     /// retained records of settled terms and notes are preserved.
     fn compact_before(&mut self, first: Sequence) {
-        let mut settlers: Vec<u32> = self.settled_terms.values().copied().collect();
+        let mut settlers: Vec<u32> = self.transaction_rows_by_settled_terms.values().copied().collect();
         settlers.retain(|row| self.settling_transaction_if_retained(*row).is_some());
         settlers.sort_unstable();
         let (transaction_ids, outputs) = (std::mem::take(&mut self.transaction_ids), std::mem::take(&mut self.outputs));
@@ -62,12 +63,12 @@ impl ReplayState {
             let is_retained = row.log_position.is_some_and(|sequence| sequence >= first);
             for (slot, output) in new_row.output_indexes().zip(outputs_of(row)) {
                 let fate = match output.state {
-                    StoredOutputState::Spent(spender_row) if is_retained => {
+                    StoredOutputState::SpentByTransactionRow(spender_row) if is_retained => {
                         let spender_row =
                             usize::try_from(spender_row).ok().and_then(|spender_row| *new_indexes.get(spender_row)?);
-                        spender_row.map_or(StoredOutputState::Unknown, StoredOutputState::Spent)
+                        spender_row.map_or(StoredOutputState::Unknown, StoredOutputState::SpentByTransactionRow)
                     }
-                    StoredOutputState::Spent(_) => StoredOutputState::NotCreated,
+                    StoredOutputState::SpentByTransactionRow(_) => StoredOutputState::NotCreated,
                     fate @ (StoredOutputState::NotCreated
                     | StoredOutputState::Unknown
                     | StoredOutputState::Unspent(_)) => fate,
@@ -77,7 +78,7 @@ impl ReplayState {
                 }
             }
         }
-        self.settled_terms.retain(|_, row| {
+        self.transaction_rows_by_settled_terms.retain(|_, row| {
             let new_row = usize::try_from(*row).ok().and_then(|row| *new_indexes.get(row)?);
             *row = new_row.unwrap_or(*row);
             new_row.is_some()
@@ -90,7 +91,7 @@ impl ReplayState {
     pub(super) fn export_history(&self) -> Vec<Fact> {
         let mut facts: Vec<_> =
             self.roots_by_log_size.iter().map(|(size, (root, batch))| Fact::Root(*size, *root, *batch)).collect();
-        facts.extend(self.settled_terms.iter().filter_map(|(terms, row)| {
+        facts.extend(self.transaction_rows_by_settled_terms.iter().filter_map(|(terms, row)| {
             let (by, position) = self.settling_transaction_if_retained(*row)?;
             Some(Fact::Settled(*terms, by, position))
         }));
@@ -98,12 +99,12 @@ impl ReplayState {
             let Some(row) = self.transactions.get(transaction_id) else { continue };
             facts.extend(
                 row.log_position
-                    .filter(|position| *position >= self.first_retained_position)
+                    .filter(|position| *position >= self.first_retained_log_position)
                     .map(|position| Fact::Sequenced(*transaction_id, position)),
             );
             for (index, output) in (0_u16..).zip(self.outputs.range(row.output_indexes())) {
-                if let StoredOutputState::Spent(by) = output.state
-                    && self.is_spend_retained(row, by)
+                if let StoredOutputState::SpentByTransactionRow(by) = output.state
+                    && self.is_spend_record_retained(row, by)
                 {
                     let (origin, created_at) =
                         (Origin { transaction: *transaction_id, index }, row.log_position.unwrap_or_default());
@@ -124,8 +125,8 @@ impl ReplayState {
     /// previous move.
     pub(crate) fn archive_if_due(&mut self) {
         let is_due = |link: &&ArchiveHandle| {
-            self.row_count().saturating_sub(link.resident_row_count)
-                >= link.archive_threshold_rows.max(link.resident_row_count)
+            self.row_count().saturating_sub(link.row_count_after_last_flush)
+                >= link.archive_threshold_rows.max(link.row_count_after_last_flush)
         };
         // Archive only if the replay has the complete history, because an archive cannot represent an output whose
         // state is unknown.
@@ -137,18 +138,18 @@ impl ReplayState {
         if link.ok_or_record_fault(link.archive.add(&self.export_history(), self.history_horizon())).is_none() {
             return;
         }
-        self.settled_terms.clear();
+        self.transaction_rows_by_settled_terms.clear();
         self.roots_by_log_size.retain(|size, _| *size == Sequence::default());
-        self.compact_before(self.batch_start);
+        self.compact_before(self.batch_first_log_position);
         let resident_rows = self.row_count();
         if let Some(link) = &mut self.archive {
-            (link.resident_row_count, link.flush_count) = (resident_rows, link.flush_count.saturating_add(1));
+            (link.row_count_after_last_flush, link.flush_count) = (resident_rows, link.flush_count.saturating_add(1));
         }
     }
 
     const fn history_horizon(&self) -> HistoryHorizon {
         HistoryHorizon {
-            first_log_position: self.first_retained_position,
+            first_log_position: self.first_retained_log_position,
             first_batch: self.first_retained_batch,
             references_retained_from: self.references_retained_from,
         }

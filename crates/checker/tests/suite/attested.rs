@@ -1,6 +1,8 @@
 //! Tests the verification of attestations: signatures, chains, m-of-n agreement, and replay of the evidence.
 
-use checker::attestation::{AttestationFault, Findings, ProofStatistics, Versions, verify_agreement, verify_chain};
+use checker::attestation::{
+    AttestationFault, Findings, ProofStatistics, Versions, verify_chain, verify_prover_agreement,
+};
 use checker::collect::BatchClaims;
 use checker::state::Snapshot;
 use checker::{Attestation, CHECKER_VERSION, Chunk, Finding, Frontier, Replay, Statement, Verdict};
@@ -131,7 +133,7 @@ fn an_undecided_attestation_is_not_a_proof() {
     assert_eq!(honest.verify_signature(&trusted_provers()), Ok(()));
     let mut replay = fixture::genesis_replay();
     assert!(matches!(honest.verify_evidence(&chunks, &mut replay), Err(AttestationFault::NotProved(_))));
-    let agreed = verify_agreement(1, std::slice::from_ref(&honest), &trusted_provers(), 1);
+    let agreed = verify_prover_agreement(1, std::slice::from_ref(&honest), &trusted_provers(), 1);
     assert!(matches!(agreed, Err(AttestationFault::TooFew { found: 0, .. })));
 }
 
@@ -141,7 +143,7 @@ fn m_of_n_agreement_requires_distinct_provers_to_attest_the_same_evidence() {
     let (one, batches) = attestation_chain(&history, "one");
     let (two, _) = attestation_chain(&history, "two");
     let evidence = Chunk::digest(&batches[0]);
-    let agreed = |attestations: &[Attestation]| verify_agreement(1, attestations, &trusted_provers(), 2);
+    let agreed = |attestations: &[Attestation]| verify_prover_agreement(1, attestations, &trusted_provers(), 2);
     assert_eq!(agreed(&[one[0].clone(), two[0].clone()]), Ok(evidence));
     assert!(agreed(&[one[0].clone(), one[0].clone()]).is_err());
     assert!(agreed(&[one[0].clone(), two[1].clone()]).is_err());

@@ -78,7 +78,7 @@ fn a_record_that_does_not_match_its_bundle_is_refused() {
     }
     let bundle = bundle.finish();
     let positions: Vec<ledger::Sequence> =
-        claims.transactions.iter().flat_map(|line| line.inputs_created_at.clone()).collect();
+        claims.transactions.iter().flat_map(|line| line.input_creation_log_positions.clone()).collect();
     let nothing_chosen: Vec<(ledger::Origin, ledger::view::Place, ledger::Contract)> = Vec::new();
     let change: Option<ledger::entry::ConfigurationChange> = None;
     let read = |bundle: &[u8], members: &[u32], positions: &[ledger::Sequence]| {

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use ledger::policy::{P256Key, PublicKey};
 use ledger::signature::SigningKey;
 use pkcs11::Algorithm::{Ed25519, P256};
-use pkcs11::{Fault, TokenKey, Uri};
+use pkcs11::{Fault, TokenSigningKey, Uri};
 
 const MODULE_PATH: &str = "/usr/lib/softhsm/libsofthsm2.so";
 const PIN: &str = "correct pin";
@@ -70,9 +70,9 @@ impl Hsm {
     }
 
     /// Opens the Ed25519 key `ed` and the P-256 key `ec` on the `bank` token, generating them if they do not exist.
-    fn open_or_generate_keys(&self) -> [TokenKey; 2] {
+    fn open_or_generate_keys(&self) -> [TokenSigningKey; 2] {
         [("token=bank;object=ed", Ed25519), ("token=bank;object=ec", P256)]
-            .map(|(path, algorithm)| TokenKey::open_or_generate(&self.uri(path), algorithm).unwrap())
+            .map(|(path, algorithm)| TokenSigningKey::open_or_generate(&self.uri(path), algorithm).unwrap())
     }
 }
 
@@ -91,8 +91,8 @@ fn open_session() -> Session {
 
 /// Asserts that `keys` produce valid signatures concurrently. Signs often enough for the token to produce both high-S
 /// and low-S ECDSA signatures.
-async fn assert_signing(keys: &[TokenKey]) {
-    let sign = async |(byte, key): (u8, &TokenKey)| {
+async fn assert_signing(keys: &[TokenSigningKey]) {
+    let sign = async |(byte, key): (u8, &TokenSigningKey)| {
         assert!(key.public_key().verifies(&[byte; 48], &key.sign([byte; 48]).await.unwrap()));
     };
     join_all((0..48).zip(keys.iter().cycle()).map(sign)).await;
@@ -103,7 +103,7 @@ async fn assert_signing(keys: &[TokenKey]) {
 async fn softhsm_generates_keys_once_and_signs_with_both_algorithms() {
     let Some(hsm) = Hsm::in_child_process() else { return };
     let keys = hsm.open_or_generate_keys();
-    let public = keys.each_ref().map(TokenKey::public_key);
+    let public = keys.each_ref().map(TokenSigningKey::public_key);
     assert!(matches!(public, [PublicKey::Ed25519(_), PublicKey::P256(_)]));
     assert_eq!(hsm.open_or_generate_keys().map(|key| key.public_key()), public);
     assert_signing(&hsm.open_or_generate_keys()).await;
@@ -111,7 +111,7 @@ async fn softhsm_generates_keys_once_and_signs_with_both_algorithms() {
 
     open_session().logout().unwrap();
     let uri = format!("pkcs11:token=bank;object=ec;type=private?module-path={MODULE_PATH}&pin-source=env:TEST_PIN");
-    assert_eq!(TokenKey::open(&uri.parse().unwrap()).unwrap().public_key(), public[1]);
+    assert_eq!(TokenSigningKey::open(&uri.parse().unwrap()).unwrap().public_key(), public[1]);
 }
 
 #[tokio::test]
@@ -167,7 +167,7 @@ async fn softhsm_receives_a_wrong_pin_only_once() {
     assert!(has_failures());
     session.login(UserType::User, Some(&PIN.into())).unwrap();
     session.logout().unwrap();
-    assert_eq!(TokenKey::open(&hsm.uri("object=other;token=bank")).unwrap_err(), rejected_earlier.clone());
+    assert_eq!(TokenSigningKey::open(&hsm.uri("object=other;token=bank")).unwrap_err(), rejected_earlier.clone());
     assert_eq!(keys[0].sign([0; 48]).await, Err(rejected_earlier.clone()));
     assert!(!has_failures());
 
@@ -193,7 +193,7 @@ fn softhsm_uris_must_select_one_suitable_key() {
         )
         .unwrap();
     let other_user = format!("pkcs11:token=bank;object=ed?module-path={MODULE_PATH}&pin-source=env:TEST_HSM");
-    assert!(TokenKey::open(&other_user.parse().unwrap()).unwrap_err().to_string().contains("different PIN"));
+    assert!(TokenSigningKey::open(&other_user.parse().unwrap()).unwrap_err().to_string().contains("different PIN"));
     for (path, algorithm, expected) in [
         ("token=bank;object=always", None, "for every signature"),
         ("object=ed", None, "2 tokens match"),
@@ -206,7 +206,8 @@ fn softhsm_uris_must_select_one_suitable_key() {
         ("token=bank;serial=0;object=ed", None, "\"spare\""),
     ] {
         let uri = hsm.uri(path);
-        let opened = algorithm.map_or_else(|| TokenKey::open(&uri), |kind| TokenKey::open_or_generate(&uri, kind));
+        let opened =
+            algorithm.map_or_else(|| TokenSigningKey::open(&uri), |kind| TokenSigningKey::open_or_generate(&uri, kind));
         assert!(opened.as_ref().is_err_and(|fault| fault.to_string().contains(expected)), "{path}: {opened:?}");
     }
 }
@@ -228,7 +229,7 @@ async fn softhsm_raw_points_are_read_and_signatures_are_verified() {
         session.destroy_object(session.find_objects(&template).unwrap()[0]).unwrap();
         template.extend([Attribute::KeyType(kind), Attribute::EcParams(vec![0]), Attribute::EcPoint(point)]);
         session.create_object(&template).unwrap();
-        let key = TokenKey::open(&hsm.uri(&format!("token=bank;object={label}"))).unwrap();
+        let key = TokenSigningKey::open(&hsm.uri(&format!("token=bank;object={label}"))).unwrap();
         assert_eq!((key.public_key(), key.sign([0; 48]).await), (public, Err(Fault::InvalidSignature)));
     }
 }
@@ -240,7 +241,7 @@ async fn softhsm_is_logged_in_only_from_the_first_signature_until_the_last_key_i
     let public = hsm.open_or_generate_keys()[0].public_key();
     let is_logged_in =
         || !open_session().find_objects(&[Attribute::Class(ObjectClass::PRIVATE_KEY)]).unwrap().is_empty();
-    let key = TokenKey::find(&hsm.uri("token=bank;object=ed")).unwrap();
+    let key = TokenSigningKey::open_with_deferred_login(&hsm.uri("token=bank;object=ed")).unwrap();
     assert_eq!((key.public_key(), is_logged_in()), (public, false));
     key.sign([0; 48]).await.unwrap();
     assert!(is_logged_in());

@@ -1,10 +1,10 @@
 //! Wire conversions for balances, balance changes and log positions.
 
-use ledger::books::{AssetBalance, AssetBalances, Change, ChangeEvent, EventSource};
+use ledger::books::{AssetBalance, AssetBalances, BalanceChange, BalanceChangeEvent, EventSource};
 use ledger::{Hash, Head, LogTime, Sequence};
 
 use super::events::{asset, asset_to_wire, event_from_wire, event_to_wire};
-use super::fields::{decode_canonical, encode_canonical, id_bytes, identifier, parse_field, require_field};
+use super::fields::{decode_canonical, encode_canonical, id_to_bytes, identifier, parse_field, require_field};
 use super::{ConversionFault, Doubt, parties};
 use crate::wire::find_position_request::After;
 use crate::{Problem, wire};
@@ -19,7 +19,7 @@ pub struct BatchChanges {
     /// The head of the ledger after the batch was applied.
     pub head: Head,
     /// The batch's matching events. Empty if the message only reports how far the subscription has advanced.
-    pub events: Vec<ChangeEvent>,
+    pub events: Vec<BalanceChangeEvent>,
 }
 
 /// An owner's balances.
@@ -52,7 +52,7 @@ impl LogPosition {
     ///
     /// # Errors
     /// If the position is not retained, or a read fails.
-    pub fn find(
+    pub fn resolve_request(
         request: wire::FindPositionRequest,
         (earliest, newest): (u64, Head),
         read: impl Fn(u64) -> Result<(Head, usize), Problem>,
@@ -88,7 +88,7 @@ impl From<LogPosition> for wire::LogPosition {
         Self {
             batch,
             size: size.get(),
-            log_root: id_bytes(&log_root),
+            log_root: id_to_bytes(&log_root),
             log_time_ms: log_time.unix_millis(),
             newest: encode_canonical(&newest),
         }
@@ -137,8 +137,8 @@ impl TryFrom<&wire::Balances> for Balances {
 
 impl From<&BatchChanges> for wire::BatchChanges {
     fn from(batch: &BatchChanges) -> Self {
-        let change = |change: &Change| wire::HoldingChange {
-            party: id_bytes(&change.party),
+        let change = |change: &BalanceChange| wire::HoldingChange {
+            party: id_to_bytes(&change.party),
             asset: Some(asset_to_wire(&change.asset)),
             units: change.units.to_string(),
             locked_until_ms: change.locked_until.map(LogTime::unix_millis),
@@ -146,7 +146,7 @@ impl From<&BatchChanges> for wire::BatchChanges {
         let events = batch.events.iter().map(|it| wire::ChangeEvent {
             event: Some(event_to_wire(&it.event)),
             source: it.source.name().to_owned(),
-            parties: it.parties.iter().map(id_bytes).collect(),
+            parties: it.parties.iter().map(id_to_bytes).collect(),
             changes: it.changes.iter().map(change).collect(),
         });
         Self { head: encode_canonical(&batch.head), events: events.collect() }
@@ -166,16 +166,16 @@ impl TryFrom<&wire::BatchChanges> for BatchChanges {
     }
 }
 
-fn change_event_from_wire(wire: &wire::ChangeEvent) -> Result<ChangeEvent, ConversionFault> {
+fn change_event_from_wire(wire: &wire::ChangeEvent) -> Result<BalanceChangeEvent, ConversionFault> {
     let change = |wire: &wire::HoldingChange| {
-        Ok(Change {
+        Ok(BalanceChange {
             party: identifier("party", &wire.party)?,
             asset: asset(wire.asset.as_ref())?,
             units: parse_field("units", &wire.units)?,
             locked_until: wire.locked_until_ms.map(LogTime::from_unix_millis),
         })
     };
-    Ok(ChangeEvent {
+    Ok(BalanceChangeEvent {
         event: event_from_wire(require_field("event", wire.event.as_ref())?)?,
         source: require_field("source", EventSource::ALL.into_iter().find(|source| source.name() == wire.source))?,
         parties: parties("parties", &wire.parties)?,

@@ -3,7 +3,7 @@
 use ledger::check::LedgerIdentity;
 use ledger::{ClusterId, Limits, Party};
 
-use super::fields::{id_bytes, identifier, narrow_integer, require_field};
+use super::fields::{id_to_bytes, identifier, narrow_integer, require_field};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
@@ -73,7 +73,7 @@ impl From<&Member> for wire::Member {
             node: member.node,
             address: member.address.clone(),
             voter: member.voter,
-            key: member.key.as_ref().map(id_bytes).unwrap_or_default(),
+            key: member.key.as_ref().map(id_to_bytes).unwrap_or_default(),
             http_address: member.http_address.clone().unwrap_or_default(),
         }
     }

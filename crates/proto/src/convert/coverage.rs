@@ -2,7 +2,7 @@
 
 use ledger::coverage::{BatchSet, ProofCoverage};
 
-use super::fields::id_bytes;
+use super::fields::id_to_bytes;
 use super::{ConversionFault, decode_canonical};
 use crate::wire;
 
@@ -20,14 +20,14 @@ pub fn batch_set_from_wire(ranges: &[wire::BatchRange]) -> BatchSet {
 
 impl From<&ProofCoverage> for wire::Coverage {
     fn from(coverage: &ProofCoverage) -> Self {
-        let key = |(key, proved)| wire::KeyCoverage { key: id_bytes(key), proved: batch_set_to_wire(proved) };
+        let key = |(key, proved)| wire::KeyCoverage { key: id_to_bytes(key), proved: batch_set_to_wire(proved) };
         Self {
             is_tracked: coverage.is_tracked,
             proved: batch_set_to_wire(&coverage.proved_batches),
             gaps: batch_set_to_wire(&coverage.proof_gaps),
             acknowledged: batch_set_to_wire(&coverage.acknowledged_gaps),
-            keys: coverage.batches_by_prover.iter().map(key).collect(),
-            earliest_evidence_batch: coverage.earliest_evidence_batch,
+            keys: coverage.proved_batches_by_prover.iter().map(key).collect(),
+            earliest_evidence_batch: coverage.earliest_batch_with_evidence,
             incarnation: coverage.incarnation.clone().into(),
             incarnation_first_batch: coverage.incarnation_first_batch,
             archived_batch: coverage.last_archived_batch,
@@ -45,8 +45,8 @@ impl TryFrom<&wire::Coverage> for ProofCoverage {
             proved_batches: batch_set_from_wire(&wire.proved),
             proof_gaps: batch_set_from_wire(&wire.gaps),
             acknowledged_gaps: batch_set_from_wire(&wire.acknowledged),
-            batches_by_prover: wire.keys.iter().map(key).collect::<Result<_, ConversionFault>>()?,
-            earliest_evidence_batch: wire.earliest_evidence_batch,
+            proved_batches_by_prover: wire.keys.iter().map(key).collect::<Result<_, ConversionFault>>()?,
+            earliest_batch_with_evidence: wire.earliest_evidence_batch,
             incarnation: wire.incarnation.to_vec(),
             incarnation_first_batch: wire.incarnation_first_batch,
             last_archived_batch: wire.archived_batch,

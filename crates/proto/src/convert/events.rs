@@ -7,7 +7,7 @@ use ledger::{
 };
 
 use super::fields::{
-    decode_canonical, encode_canonical, id_bytes, identifier, narrow_integer, parse_field, require_field,
+    decode_canonical, encode_canonical, id_to_bytes, identifier, narrow_integer, parse_field, require_field,
 };
 use super::{ConversionFault, Doubt};
 use crate::wire;
@@ -72,18 +72,18 @@ pub(super) fn event_from_wire(wire: &wire::SettlementEvent) -> Result<Settlement
 #[must_use]
 pub fn event_to_wire(event: &SettlementEvent) -> wire::SettlementEvent {
     let allocations = event.allocations.iter().map(|(origin, locked)| wire::EventAllocation {
-        transaction: id_bytes(&origin.transaction),
+        transaction: id_to_bytes(&origin.transaction),
         index: u32::from(origin.index),
         allocation: encode_canonical(locked),
         expires_at_ms: locked.expires_at.unix_millis(),
     });
-    let references = event.references.iter().map(reference_to_wire);
+    let references = event.references.iter().map(party_reference_to_wire);
     wire::SettlementEvent {
-        transaction: id_bytes(&event.transaction),
+        transaction: id_to_bytes(&event.transaction),
         sequence: event.sequence.get(),
         number: u32::from(event.number),
         kind: event.kind.name().to_owned(),
-        terms: event.terms.as_ref().map(id_bytes).unwrap_or_default(),
+        terms: event.terms.as_ref().map(id_to_bytes).unwrap_or_default(),
         legs: event.legs.iter().map(leg_to_wire).collect(),
         nonce: event.nonce,
         allocations: allocations.collect(),
@@ -101,8 +101,8 @@ pub fn reference(wire: &wire::PartyReference) -> Result<(Party, SettlementRefere
 
 /// Converts a party's reference to its wire form.
 #[must_use]
-pub fn reference_to_wire((party, reference): &(Party, SettlementReference)) -> wire::PartyReference {
-    wire::PartyReference { party: id_bytes(party), reference: reference.to_string() }
+pub fn party_reference_to_wire((party, reference): &(Party, SettlementReference)) -> wire::PartyReference {
+    wire::PartyReference { party: id_to_bytes(party), reference: reference.to_string() }
 }
 
 fn leg_from_wire(wire: &wire::Leg) -> Result<Leg, ConversionFault> {
@@ -116,8 +116,8 @@ fn leg_from_wire(wire: &wire::Leg) -> Result<Leg, ConversionFault> {
 
 fn leg_to_wire(leg: &Leg) -> wire::Leg {
     wire::Leg {
-        payer: id_bytes(&leg.payer),
-        receiver: id_bytes(&leg.receiver),
+        payer: id_to_bytes(&leg.payer),
+        receiver: id_to_bytes(&leg.receiver),
         asset: Some(asset_to_wire(&leg.asset)),
         quantity: leg.quantity.to_string(),
     }
@@ -135,7 +135,7 @@ pub fn asset(wire: Option<&wire::Asset>) -> Result<AssetType, ConversionFault> {
 /// Converts an asset type to its wire form.
 #[must_use]
 pub fn asset_to_wire(asset: &AssetType) -> wire::Asset {
-    wire::Asset { issuer: id_bytes(&asset.issuer), symbol: asset.symbol.as_str().to_owned() }
+    wire::Asset { issuer: id_to_bytes(&asset.issuer), symbol: asset.symbol.as_str().to_owned() }
 }
 
 /// Decodes a node's response to a query for the description of `asset`. Returns `None` if the asset has no description.

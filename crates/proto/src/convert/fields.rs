@@ -71,7 +71,7 @@ pub(super) fn encode_canonical<T: BorshSerialize>(value: &T) -> Bytes {
 }
 
 /// Copies the bytes of an identifier, for use in a Protobuf field.
-pub(super) fn id_bytes<T: Identifier>(value: &T) -> Bytes {
+pub(super) fn id_to_bytes<T: Identifier>(value: &T) -> Bytes {
     Bytes::copy_from_slice(value.bytes())
 }
 

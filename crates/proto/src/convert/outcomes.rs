@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Head, LogTime, OutcomeRecord, RecordedOutcome, Rejection, SettlementEvent, TransactionId};
 
-use super::fields::{decode_canonical, encode_canonical, id_bytes, identifier, require_field};
+use super::fields::{decode_canonical, encode_canonical, id_to_bytes, identifier, require_field};
 use super::{ConversionFault, Doubt};
 use crate::problem::{Problem, find_catalogue_entry};
 use crate::wire;
@@ -83,7 +83,12 @@ impl From<&Answer> for wire::Outcome {
             Decision::Rejected(rejection) => Some(rejection.into()),
             Decision::Unknown(_) => None,
         };
-        Self { transaction: id_bytes(&response.transaction), result: Some(result), batch, reason: reason.map(Box::new) }
+        Self {
+            transaction: id_to_bytes(&response.transaction),
+            result: Some(result),
+            batch,
+            reason: reason.map(Box::new),
+        }
     }
 }
 

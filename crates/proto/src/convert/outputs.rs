@@ -7,7 +7,7 @@ use ledger::view::{LiveOutput, Place};
 use ledger::{Contract, LogTime, OutputId, Sequence, TermsAction, TermsEntry};
 
 use super::events::asset_to_wire;
-use super::fields::{decode_canonical, encode_canonical, id_bytes, identifier, narrow_integer, require_field};
+use super::fields::{decode_canonical, encode_canonical, id_to_bytes, identifier, narrow_integer, require_field};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
@@ -36,14 +36,14 @@ pub fn unspent_output_to_wire(output: &LiveOutput) -> wire::LiveOutput {
         Contract::Allocation(_) => "allocation",
     };
     wire::LiveOutput {
-        id: id_bytes(&output.id),
-        transaction: id_bytes(&output.origin.transaction),
+        id: id_to_bytes(&output.id),
+        transaction: id_to_bytes(&output.origin.transaction),
         index: u32::from(output.origin.index),
         contract: encode_canonical(&output.contract),
         sequence: output.place.sequence.get(),
         kind: kind.to_owned(),
         asset: Some(asset_to_wire(&output.contract.asset())),
-        owner: id_bytes(&output.contract.holder()),
+        owner: id_to_bytes(&output.contract.holder()),
         quantity: output.contract.value().map(|(_, quantity)| quantity.to_string()).unwrap_or_default(),
     }
 }

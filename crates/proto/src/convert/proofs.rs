@@ -3,7 +3,7 @@
 use ledger::{Hash, Party};
 
 use super::ConversionFault;
-use super::fields::{id_bytes, identifier, narrow_integer};
+use super::fields::{id_to_bytes, identifier, narrow_integer};
 use crate::wire;
 
 /// The state of all provers.
@@ -104,8 +104,8 @@ impl From<&ProverStatus> for wire::ProverStatus {
     fn from(prover: &ProverStatus) -> Self {
         let (alarm_batch, alarm) = prover.alarm.clone().unwrap_or_default();
         Self {
-            key: id_bytes(&prover.key),
-            last: prover.last.as_ref().map(id_bytes).unwrap_or_default(),
+            key: id_to_bytes(&prover.key),
+            last: prover.last.as_ref().map(id_to_bytes).unwrap_or_default(),
             number: prover.number,
             last_batch: prover.last_batch,
             proved_batches: prover.proved,

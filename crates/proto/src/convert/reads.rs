@@ -5,7 +5,7 @@ use ledger::effects::{Refund, RefundReason};
 use ledger::view::LiveOutput;
 use ledger::{Head, LogTime, OutcomeRecord, Party, Sequence, TermsId, TransactionId};
 
-use super::fields::{decode_canonical, encode_canonical, id_bytes, identifier};
+use super::fields::{decode_canonical, encode_canonical, id_to_bytes, identifier};
 use super::outputs::{Consumed, Proposal, unspent_output_from_wire, unspent_output_to_wire};
 use super::{ConversionFault, Doubt};
 use crate::wire;
@@ -185,9 +185,9 @@ impl From<&Proposals> for wire::ListProposalsResponse {
         Self {
             proposals: page.proposals.iter().map(wire::Proposal::from).collect(),
             head: encode_canonical(&page.head),
-            next: page.next.as_ref().map(id_bytes).unwrap_or_default(),
+            next: page.next.as_ref().map(id_to_bytes).unwrap_or_default(),
             refund: page.refund.as_ref().map(encode_canonical).unwrap_or_default(),
-            settled_by: page.settled_by.as_ref().map(id_bytes).unwrap_or_default(),
+            settled_by: page.settled_by.as_ref().map(id_to_bytes).unwrap_or_default(),
         }
     }
 }

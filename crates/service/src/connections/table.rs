@@ -16,10 +16,10 @@ use crate::health::IncidentCounter;
 
 /// The server's connection limit is divided by this value to get the limit per IP address, so that one address cannot
 /// lock out other clients.
-const PER_ADDRESS_DIVISOR: usize = 2;
+const TOTAL_TO_PER_ADDRESS_LIMIT_RATIO: usize = 2;
 /// One in four connection slots is reserved for connections without subscriptions. This applies to both the server's
 /// limit and the per-address limit.
-const RESERVED_CAPACITY_DIVISOR: usize = 4;
+const TOTAL_TO_RESERVED_CONNECTIONS_RATIO: usize = 4;
 /// The maximum number of subscriptions on one HTTP/2 connection, such as a proxy's. The connection's other streams
 /// remain available for calls.
 pub const SUBSCRIPTIONS_PER_CONNECTION_MAX: u32 = 1_000;
@@ -49,7 +49,7 @@ struct OpenConnections {
 struct ConnectionUsage {
     address: IpAddr,
     /// The number of requests in flight on the connection, including subscriptions.
-    request_count: u32,
+    in_flight_request_count: u32,
     subscription_count: u32,
     earliest_eviction_at: Instant,
     close_signal: Arc<CloseSignal>,
@@ -73,7 +73,7 @@ impl ConnectionTable {
     pub(super) fn new(connections_max: usize) -> Arc<Self> {
         Arc::new(Self {
             connections_max,
-            connections_per_address_max: connections_max.div_ceil(PER_ADDRESS_DIVISOR),
+            connections_per_address_max: connections_max.div_ceil(TOTAL_TO_PER_ADDRESS_LIMIT_RATIO),
             open_connections: Mutex::default(),
         })
     }
@@ -86,7 +86,7 @@ impl ConnectionTable {
             >= self.connections_per_address_max;
         if is_address_full || open.usage_by_id.len() >= self.connections_max {
             let idle = open.usage_by_id.iter().filter(|(_, usage)| {
-                usage.request_count == 0
+                usage.in_flight_request_count == 0
                     && usage.earliest_eviction_at <= now
                     && (usage.address == address || !is_address_full)
             });
@@ -101,7 +101,7 @@ impl ConnectionTable {
         open.next_id += 1;
         let usage = ConnectionUsage {
             address,
-            request_count: 0,
+            in_flight_request_count: 0,
             subscription_count: 0,
             earliest_eviction_at: now + HANDSHAKE_GRACE_PERIOD,
             close_signal: Arc::clone(&close_signal),
@@ -116,7 +116,7 @@ impl ConnectionTable {
     }
 
     fn has_room_for_subscriber(&self, open: &OpenConnections, address: IpAddr) -> bool {
-        let unreserved_slots = |limit: usize| limit - limit.div_ceil(RESERVED_CAPACITY_DIVISOR);
+        let unreserved_slots = |limit: usize| limit - limit.div_ceil(TOTAL_TO_RESERVED_CONNECTIONS_RATIO);
         let subscribers = || open.usage_by_id.values().filter(|usage| usage.subscription_count > 0);
         subscribers().count() < unreserved_slots(self.connections_max)
             && subscribers().filter(|usage| usage.address == address).count()
@@ -159,7 +159,7 @@ pub(super) struct ConnectionHandle {
 
 impl ConnectionHandle {
     pub(super) fn begin_request(&self) -> RequestPermit {
-        self.table.lock_connections().usage_by_id.entry(self.id).and_modify(|usage| usage.request_count += 1);
+        self.table.lock_connections().usage_by_id.entry(self.id).and_modify(|usage| usage.in_flight_request_count += 1);
         RequestPermit { connection: self.clone(), is_subscription: false }
     }
 }
@@ -193,7 +193,7 @@ impl RequestPermit {
 impl Drop for RequestPermit {
     fn drop(&mut self) {
         if let Some(usage) = self.connection.table.lock_connections().usage_by_id.get_mut(&self.connection.id) {
-            usage.request_count -= 1;
+            usage.in_flight_request_count -= 1;
             usage.subscription_count -= u32::from(self.is_subscription);
             usage.earliest_eviction_at = Instant::now() + RESPONSE_GRACE_PERIOD;
         }

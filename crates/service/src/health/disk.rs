@@ -23,11 +23,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The size of the test write. It is one block, so that no file system stores the content in the inode.
 const PROBE_BYTES: usize = 4_096;
 /// The free space below which a disk is reported as full, because a single bundle or database commit may not fit.
-const FULL_THRESHOLD_BYTES: u64 = 1 << 20;
+const DISK_FULL_THRESHOLD_BYTES: u64 = 1 << 20;
 /// The free space, in bytes, below which the low disk space warning is raised. The free space must also be below 5% of
-/// the capacity (see `LOW_SPACE_DIVISOR`).
+/// the capacity (see `CAPACITY_TO_LOW_SPACE_RATIO`).
 const LOW_SPACE_THRESHOLD_BYTES: u64 = 1 << 30;
-const LOW_SPACE_DIVISOR: u64 = 20;
+const CAPACITY_TO_LOW_SPACE_RATIO: u64 = 20;
 
 /// The free space and capacity of a file system.
 #[derive(Debug, Clone, Copy)]
@@ -123,11 +123,12 @@ impl DiskProbeResults {
                 &mut self.unwritable_message,
                 format!("{directory} cannot be written: {error}. Check the disk, the mount and the permissions"),
             ),
-            (Ok(()), Some(space)) if space.available_bytes < FULL_THRESHOLD_BYTES => {
+            (Ok(()), Some(space)) if space.available_bytes < DISK_FULL_THRESHOLD_BYTES => {
                 (&mut self.disk_full_message, shortage("full"))
             }
             (Ok(()), Some(space))
-                if space.available_bytes < LOW_SPACE_THRESHOLD_BYTES.min(space.capacity_bytes / LOW_SPACE_DIVISOR) =>
+                if space.available_bytes
+                    < LOW_SPACE_THRESHOLD_BYTES.min(space.capacity_bytes / CAPACITY_TO_LOW_SPACE_RATIO) =>
             {
                 (
                     &mut self.low_space_message,

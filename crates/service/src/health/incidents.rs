@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use seams::sync::Mutex;
 
 /// How long a health warning stays active after the latest incident. It exceeds a typical Prometheus scrape interval.
-const WARNING_DURATION: Duration = Duration::from_secs(60);
+const WARNING_DURATION_AFTER_INCIDENT: Duration = Duration::from_secs(60);
 
 /// Counts incidents of one kind, such as refused connections, and records the time of the latest incident.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl IncidentCounter {
     }
 
     pub(crate) fn has_recent_incident(&self) -> bool {
-        self.lock_state().1.is_some_and(|latest| latest.elapsed() < WARNING_DURATION)
+        self.lock_state().1.is_some_and(|latest| latest.elapsed() < WARNING_DURATION_AFTER_INCIDENT)
     }
 
     fn lock_state(&self) -> MutexGuard<'_, (u64, Option<Instant>)> {

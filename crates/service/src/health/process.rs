@@ -10,7 +10,7 @@ use tls::Identity;
 use super::disk::DiskProbe;
 use super::{DiskSpace, HealthReport, certificate};
 use crate::connections::{REFUSED_CONNECTIONS, REFUSED_SUBSCRIPTIONS};
-use crate::telemetry::dropped_lines;
+use crate::telemetry::dropped_log_line_counter;
 
 /// Checks a process's certificate chain, disk, log output, connection limits and name lookups. Clones share their state.
 #[derive(Debug, Clone, Default)]
@@ -43,8 +43,8 @@ impl ProcessHealth {
         let expiry = self.identity().and_then(Identity::expires);
         certificate::check_expiry(&mut report, expiry, authority.as_deref(), SystemTime::now());
         self.disk.add_conditions(&mut report, Instant::now());
-        let dropped_lines_message = dropped_lines().has_recent_incident().then(|| {
-            let total = dropped_lines().total();
+        let dropped_lines_message = dropped_log_line_counter().has_recent_incident().then(|| {
+            let total = dropped_log_line_counter().total();
             format!("log lines were dropped ({total} so far) because standard error does not accept them. Check the log collector")
         });
         report.add_warning("log_lines_dropped", dropped_lines_message);

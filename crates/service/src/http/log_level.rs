@@ -6,7 +6,7 @@ use axum::http::Method;
 use axum::routing::get;
 use axum::{Json, Router};
 use proto::{Problem, ProblemKind};
-use rest::{DeclaredBody, DeclaredRoutes, HttpFailure, refuse_undeclared_inputs};
+use rest::{AcceptedRequestBody, DeclaredRoutes, HttpFailure, refuse_undeclared_inputs};
 use serde_json::{Value, json};
 
 use crate::access::{request_peer, require_admin};
@@ -17,7 +17,8 @@ const BODY_BYTES_MAX: usize = 4_096;
 
 /// The route with which operators read and change the log level.
 pub fn log_level_router<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    let declare = || DeclaredRoutes::default().with_route("PUT", "/log-level", &[], DeclaredBody::CheckedByHandler);
+    let declare =
+        || DeclaredRoutes::default().with_route("PUT", "/log-level", &[], AcceptedRequestBody::CheckedByHandler);
     refuse_undeclared_inputs(Router::new().route("/log-level", get(handle_log_level).put(handle_log_level)), declare)
 }
 

@@ -82,7 +82,7 @@ pub async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener
 #[derive(Debug, Default)]
 pub struct Servers {
     stop_sender: watch::Sender<bool>,
-    tasks: Vec<(JoinHandle<()>, Arc<ConnectionTable>)>,
+    tasks_with_connections: Vec<(JoinHandle<()>, Arc<ConnectionTable>)>,
 }
 
 impl Servers {
@@ -94,7 +94,7 @@ impl Servers {
     ) {
         let table = connections.connection_table();
         // Spawn outside the node's task group, so that a shutdown lets running calls finish instead of aborting them.
-        self.tasks.push((tokio::spawn(server(connections)), table));
+        self.tasks_with_connections.push((tokio::spawn(server(connections)), table));
     }
 
     /// Spawns an HTTP server for `router` on `listener`. Uses TLS if `identity` is given.
@@ -123,7 +123,7 @@ impl Servers {
     /// Waits for running calls, and closes the remaining connections after `DRAIN_TIMEOUT`.
     pub async fn drain(self) {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
-        for (mut task, connections) in self.tasks {
+        for (mut task, connections) in self.tasks_with_connections {
             if timeout_at(deadline, &mut task).await.is_err() {
                 tracing::warn!("unfinished calls were aborted");
                 task.abort();

@@ -5,7 +5,7 @@ use std::fmt;
 use super::{Metrics, MetricsWriter};
 use crate::connections::{EVICTED_CONNECTIONS, REFUSED_CONNECTIONS, REFUSED_SUBSCRIPTIONS};
 use crate::health::{DiskSpace, HealthMonitor, HealthReport, Severity};
-use crate::telemetry::dropped_lines;
+use crate::telemetry::dropped_log_line_counter;
 
 #[derive(Debug)]
 pub(super) struct HealthMetrics {
@@ -37,7 +37,11 @@ impl Metrics for HealthMetrics {
             writer.bytes_gauge("disk_capacity", "Size of the file system that holds the data", capacity)?;
         }
         let counters = [
-            ("log_lines_dropped", "Log lines dropped because standard error did not accept them", dropped_lines()),
+            (
+                "log_lines_dropped",
+                "Log lines dropped because standard error did not accept them",
+                dropped_log_line_counter(),
+            ),
             ("connections_refused", "Connections refused at the connection limit", &REFUSED_CONNECTIONS),
             ("connections_evicted", "Idle connections closed to make room for new ones", &EVICTED_CONNECTIONS),
             ("subscriptions_refused", "Streams refused to reserve capacity for calls", &REFUSED_SUBSCRIPTIONS),

@@ -15,7 +15,7 @@ pub(super) struct LogQueue {
     bytes_max: usize,
     pending_lines: Mutex<PendingLines>,
     change_signal: Condvar,
-    pub(super) dropped_lines: IncidentCounter,
+    pub(super) dropped_line_counter: IncidentCounter,
 }
 
 #[derive(Debug)]
@@ -28,7 +28,12 @@ struct PendingLines {
 impl LogQueue {
     pub(super) const fn new(bytes_max: usize) -> Self {
         let pending = Mutex::new(PendingLines { lines: VecDeque::new(), total_bytes: 0 });
-        Self { bytes_max, pending_lines: pending, change_signal: Condvar::new(), dropped_lines: IncidentCounter::new() }
+        Self {
+            bytes_max,
+            pending_lines: pending,
+            change_signal: Condvar::new(),
+            dropped_line_counter: IncidentCounter::new(),
+        }
     }
 
     /// Queues a log line. If the queue is full, drops the oldest lines, because the newest lines explain why a process
@@ -40,7 +45,7 @@ impl LogQueue {
             && let Some(oldest) = pending.lines.pop_front()
         {
             pending.total_bytes -= oldest.len();
-            self.dropped_lines.record();
+            self.dropped_line_counter.record();
         }
         pending.lines.push_back(line);
         self.change_signal.notify_all();
@@ -55,7 +60,7 @@ impl LogQueue {
             .pop_front()
             .unwrap_or_default();
         if output.write_all(&line).is_err() {
-            self.dropped_lines.record();
+            self.dropped_line_counter.record();
         }
         self.lock_pending_lines().total_bytes -= line.len();
         self.change_signal.notify_all();
@@ -94,7 +99,7 @@ mod tests {
         (0..10).for_each(|number| queue.push(format!("{number}\n").into_bytes()));
         (0..3).for_each(|_| queue.write_next(&mut output));
         assert_eq!(
-            (&output[..], queue.dropped_lines.total(), queue.lock_pending_lines().total_bytes),
+            (&output[..], queue.dropped_line_counter.total(), queue.lock_pending_lines().total_bytes),
             (&b"7\n8\n9\n"[..], 7, 0)
         );
     }
@@ -104,6 +109,6 @@ mod tests {
         let queue = LogQueue::new(6);
         queue.push(b"1\n".to_vec());
         queue.write_next(&mut [0_u8; 0].as_mut_slice());
-        assert_eq!(queue.dropped_lines.total(), 1);
+        assert_eq!(queue.dropped_line_counter.total(), 1);
     }
 }

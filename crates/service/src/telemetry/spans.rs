@@ -36,10 +36,10 @@ const QUEUE_CAPACITY_DEFAULT: usize = 2_048;
 /// The environment variable that sets the capacity of the span queue.
 const QUEUE_CAPACITY_VARIABLE: &str = "OTEL_BSP_MAX_QUEUE_SIZE";
 
-static SPAN_EXPORT: OnceLock<SpanExport> = OnceLock::new();
+static SPAN_EXPORT_PIPELINE: OnceLock<SpanExportPipeline> = OnceLock::new();
 
 #[derive(Debug)]
-struct SpanExport {
+struct SpanExportPipeline {
     provider: SdkTracerProvider,
     counters: Arc<SpanCounters>,
 }
@@ -70,7 +70,7 @@ pub struct SpanMetrics {
 /// Returns a snapshot of the span export counters, which are all zero if tracing is disabled.
 #[must_use]
 pub fn span_metrics() -> SpanMetrics {
-    let Some(SpanExport { counters, .. }) = SPAN_EXPORT.get() else { return SpanMetrics::default() };
+    let Some(SpanExportPipeline { counters, .. }) = SPAN_EXPORT_PIPELINE.get() else { return SpanMetrics::default() };
     SpanMetrics {
         queued_count: counters.queued_count.load(Ordering::Relaxed),
         sent_count: counters.sent_count.get(),
@@ -97,22 +97,22 @@ fn env_var(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Reads the trace-specific environment variable `traces`, or the general OTLP variable `fallback` if the first is
+/// Reads the trace-specific environment variable `name`, or the general OTLP variable `fallback_name` if the first is
 /// unset or empty.
-fn traces_env_var(traces: &str, fallback: &str) -> Option<String> {
-    env_var(traces).or_else(|| env_var(fallback))
+fn env_var_with_fallback(name: &str, fallback_name: &str) -> Option<String> {
+    env_var(name).or_else(|| env_var(fallback_name))
 }
 
 /// Starts exporting spans if an OTLP endpoint is set in the environment. Call this once per process, from the Tokio
 /// runtime.
 pub fn init_traces(role: &str) {
     let env_equals = |name: &str, value: &str| env_var(name).is_some_and(|found| found.eq_ignore_ascii_case(value));
-    let endpoint = traces_env_var(OTEL_EXPORTER_OTLP_TRACES_ENDPOINT, OTEL_EXPORTER_OTLP_ENDPOINT);
+    let endpoint = env_var_with_fallback(OTEL_EXPORTER_OTLP_TRACES_ENDPOINT, OTEL_EXPORTER_OTLP_ENDPOINT);
     let Some(endpoint) = endpoint.map(with_scheme) else { return };
     if env_equals("OTEL_SDK_DISABLED", "true") || env_equals("OTEL_TRACES_EXPORTER", "none") {
         return;
     }
-    let protocol = traces_env_var(OTEL_EXPORTER_OTLP_TRACES_PROTOCOL, OTEL_EXPORTER_OTLP_PROTOCOL);
+    let protocol = env_var_with_fallback(OTEL_EXPORTER_OTLP_TRACES_PROTOCOL, OTEL_EXPORTER_OTLP_PROTOCOL);
     if let Some(protocol) = protocol.filter(|protocol| protocol != "grpc") {
         return tracing::warn!(protocol, endpoint, "traces are off: the only supported protocol is grpc");
     }
@@ -127,7 +127,7 @@ pub fn init_traces(role: &str) {
         .build();
     global::set_text_map_propagator(TraceContextPropagator::new());
     global::set_tracer_provider(provider.clone());
-    if SPAN_EXPORT.set(SpanExport { provider, counters }).is_ok() {
+    if SPAN_EXPORT_PIPELINE.set(SpanExportPipeline { provider, counters }).is_ok() {
         seams::traces::turn_on();
         tracing::info!(endpoint, "traces are on");
     }
@@ -139,13 +139,13 @@ fn with_scheme(endpoint: String) -> String {
     if endpoint.contains("://") {
         return endpoint;
     }
-    let insecure = traces_env_var("OTEL_EXPORTER_OTLP_TRACES_INSECURE", "OTEL_EXPORTER_OTLP_INSECURE");
+    let insecure = env_var_with_fallback("OTEL_EXPORTER_OTLP_TRACES_INSECURE", "OTEL_EXPORTER_OTLP_INSECURE");
     let is_insecure = insecure.is_some_and(|insecure| insecure.eq_ignore_ascii_case("true"));
     format!("{}://{endpoint}", if is_insecure { "http" } else { "https" })
 }
 
 fn build_exporter(address: &str) -> Result<opentelemetry_otlp::SpanExporter, ExporterFault> {
-    let timeout = traces_env_var(OTEL_EXPORTER_OTLP_TRACES_TIMEOUT, OTEL_EXPORTER_OTLP_TIMEOUT);
+    let timeout = env_var_with_fallback(OTEL_EXPORTER_OTLP_TRACES_TIMEOUT, OTEL_EXPORTER_OTLP_TIMEOUT);
     let timeout = timeout.and_then(|millis| millis.parse().ok()).map(Duration::from_millis);
     let timeout = timeout.unwrap_or(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT);
     let endpoint = Endpoint::from_shared(address.to_owned())?.timeout(timeout);
@@ -157,12 +157,12 @@ fn build_exporter(address: &str) -> Result<opentelemetry_otlp::SpanExporter, Exp
 fn tls_connector() -> Result<Connector, ExporterFault> {
     let file = |suffix: &str| {
         let variable_name = |signal: &str| format!("OTEL_EXPORTER_OTLP_{signal}{suffix}");
-        traces_env_var(&variable_name("TRACES_"), &variable_name("")).map(PathBuf::from)
+        env_var_with_fallback(&variable_name("TRACES_"), &variable_name("")).map(PathBuf::from)
     };
     let client_files =
         file("CLIENT_CERTIFICATE").zip(file("CLIENT_KEY")).map(|(certificate, key)| OwnFiles { certificate, key });
     let files = Files { authority: file("CERTIFICATE").ok_or(ExporterFault::MissingCaCertificate)?, own: client_files };
-    Ok(Connector::to_external_service(Identity::calling(files)?))
+    Ok(Connector::for_external_service(Identity::calling(files)?))
 }
 
 /// Builds the OpenTelemetry resource, whose attributes apply to all spans of this process. Environment variables may
@@ -180,7 +180,7 @@ fn build_resource(role: &str) -> Resource {
 /// Sends the remaining spans, waiting at most `SHUTDOWN_TIMEOUT`. Blocks while the runtime does the work, so call this
 /// on a separate thread before the runtime shuts down.
 pub fn shut_down_traces() {
-    if let Some(SpanExport { provider, .. }) = SPAN_EXPORT.get()
+    if let Some(SpanExportPipeline { provider, .. }) = SPAN_EXPORT_PIPELINE.get()
         && let Err(fault) = provider.shutdown_with_timeout(SHUTDOWN_TIMEOUT)
     {
         tracing::warn!(%fault, "the last trace spans may be lost");
@@ -191,7 +191,7 @@ pub fn shut_down_traces() {
 /// capacity itself.
 #[derive(Debug)]
 struct BoundedProcessor {
-    queue: BatchSpanProcessor,
+    batch_processor: BatchSpanProcessor,
     queue_capacity: usize,
     is_shut_down: AtomicBool,
     counters: Arc<SpanCounters>,
@@ -206,7 +206,12 @@ impl BoundedProcessor {
         let exporter = CountingExporter { exporter, counters: Arc::clone(counters) };
         let config = BatchConfigBuilder::default().with_max_queue_size(queued_max).build();
         let queue = BatchSpanProcessor::builder(exporter).with_batch_config(config).build();
-        Self { queue, queue_capacity: queued_max, is_shut_down: AtomicBool::new(false), counters: Arc::clone(counters) }
+        Self {
+            batch_processor: queue,
+            queue_capacity: queued_max,
+            is_shut_down: AtomicBool::new(false),
+            counters: Arc::clone(counters),
+        }
     }
 
     fn try_reserve_queue_slot(&self) -> bool {
@@ -222,28 +227,28 @@ impl BoundedProcessor {
 
 impl SpanProcessor for BoundedProcessor {
     fn on_start(&self, span: &mut Span, context: &Context) {
-        self.queue.on_start(span, context);
+        self.batch_processor.on_start(span, context);
     }
 
     fn on_end(&self, span: SpanData) {
         if self.try_reserve_queue_slot() {
-            self.queue.on_end(span);
+            self.batch_processor.on_end(span);
         } else {
             self.counters.dropped_count.add(1);
         }
     }
 
     fn force_flush(&self) -> OTelSdkResult {
-        self.queue.force_flush()
+        self.batch_processor.force_flush()
     }
 
     fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
         self.is_shut_down.store(true, Ordering::Relaxed);
-        self.queue.shutdown_with_timeout(timeout)
+        self.batch_processor.shutdown_with_timeout(timeout)
     }
 
     fn set_resource(&mut self, resource: &Resource) {
-        self.queue.set_resource(resource);
+        self.batch_processor.set_resource(resource);
     }
 }
 

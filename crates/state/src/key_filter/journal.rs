@@ -20,7 +20,7 @@ use injected_bugs::{InjectedBug, is_injected};
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use storage::{KvStore, StorageFault, Table};
 
-use super::{Fingerprint, KeyFilter, SHARD_COUNT, Shard};
+use super::{Fingerprint, KeyBloomFilter, SHARD_COUNT, Shard};
 use crate::{retained_references, tables};
 
 pub(super) const FILE_NAMES: [&str; 2] = ["history-0.filter", "history-1.filter"];
@@ -30,10 +30,10 @@ const BLOCK_BYTES: usize = 4_096;
 const HEADER_BYTES: usize = 36;
 /// The number of bytes of filter shards that a journal record saves for each byte of new ids. A higher ratio causes
 /// more disk writes, but shortens the replay at startup.
-const SHARD_BYTES_PER_ID_BYTE: usize = 2;
+const SAVED_SHARD_BYTES_PER_NEW_ID_BYTE: usize = 2;
 /// The soft size limit of a journal record, in 64-bit words (16 MiB). Unsaved Bloom filter shards that do not fit are
 /// written in later records.
-const RECORD_WORDS_MAX: usize = 2 << 20;
+const BITMAP_WORDS_PER_RECORD_MAX: usize = 2 << 20;
 
 /// A hash that identifies the tables' contents, used to chain journal records.
 type TablesHash = [u8; 32];
@@ -43,20 +43,20 @@ struct JournalRecord {
     /// The sequence number of the journal file, incremented each time a file is started.
     file_number: u64,
     /// The number of the next shard to write to this journal file in round-robin order.
-    next_shard: u16,
+    next_shard_to_save: u16,
     tables_hash_before: TablesHash,
     tables_hash_after: TablesHash,
-    ids: Vec<Fingerprint>,
-    /// Saved shards, as (shard number, spare capacity, words). The shards already contain `ids`.
-    shards: Vec<(u16, usize, Vec<u64>)>,
+    added_fingerprints: Vec<Fingerprint>,
+    /// Saved shards, as (shard number, spare capacity, words). The shards already contain `added_fingerprints`.
+    shard_snapshots: Vec<(u16, usize, Vec<u64>)>,
 }
 
 /// The journal's write cursor: the file and offset of the next record.
 #[derive(Default)]
 pub(super) struct Journal {
     file_number: u64,
-    next_shard: u16,
-    offset: u64,
+    next_shard_to_save: u16,
+    write_offset: u64,
     tables_hash: TablesHash,
 }
 
@@ -68,15 +68,15 @@ impl Journal {
         let mut file_numbers = FILE_NAMES.map(|file| read_record(kv, file, 0).map(|(first, _)| first.file_number));
         file_numbers.sort_unstable();
         for file_number in file_numbers.into_iter().flatten() {
-            (journal.file_number, journal.offset) = (file_number, 0);
-            while let Some((record, end)) = read_record(kv, journal.current_file_name(), journal.offset) {
+            (journal.file_number, journal.write_offset) = (file_number, 0);
+            while let Some((record, end)) = read_record(kv, journal.current_file_name(), journal.write_offset) {
                 if record.tables_hash_before != journal.tables_hash {
                     shards.fill_with(|| None);
                 }
                 journal = Self {
                     file_number,
-                    next_shard: record.next_shard,
-                    offset: end,
+                    next_shard_to_save: record.next_shard_to_save,
+                    write_offset: end,
                     tables_hash: record.tables_hash_after,
                 };
                 record.replay(&mut shards);
@@ -93,56 +93,63 @@ impl Journal {
 
     /// Appends a record with the ids that a flush added. A failed write is not fatal: it invalidates the earlier
     /// records, and later flushes save all shards again.
-    pub(super) fn append(&mut self, kv: &dyn KvStore, filter: &KeyFilter, ids: Vec<Fingerprint>) {
+    pub(super) fn append(&mut self, kv: &dyn KvStore, filter: &KeyBloomFilter, ids: Vec<Fingerprint>) {
         if self.try_append(kv, filter, ids).is_err() {
             self.tables_hash = TablesHash::default();
             for number in 0..SHARD_COUNT {
-                filter.shard(number).iter().for_each(|shard| shard.is_saved.store(false, Ordering::Relaxed));
+                filter.read_lock_shard(number).iter().for_each(|shard| shard.is_saved.store(false, Ordering::Relaxed));
             }
         }
     }
 
-    fn try_append(&mut self, kv: &dyn KvStore, filter: &KeyFilter, ids: Vec<Fingerprint>) -> Result<(), StorageFault> {
-        if self.next_shard >= SHARD_COUNT {
-            (self.file_number, self.next_shard, self.offset) = (self.file_number + 1, 0, 0);
+    fn try_append(
+        &mut self,
+        kv: &dyn KvStore,
+        filter: &KeyBloomFilter,
+        ids: Vec<Fingerprint>,
+    ) -> Result<(), StorageFault> {
+        if self.next_shard_to_save >= SHARD_COUNT {
+            (self.file_number, self.next_shard_to_save, self.write_offset) = (self.file_number + 1, 0, 0);
         }
-        if self.offset == 0 {
+        if self.write_offset == 0 {
             kv.remove_cache_file(self.current_file_name())?;
         }
-        let shards =
-            self.collect_shards_to_save(filter, SHARD_BYTES_PER_ID_BYTE * (ids.len() + BLOCK_BYTES / size_of::<u64>()));
+        let shards = self.collect_shards_to_save(
+            filter,
+            SAVED_SHARD_BYTES_PER_NEW_ID_BYTE * (ids.len() + BLOCK_BYTES / size_of::<u64>()),
+        );
         let record = JournalRecord {
             file_number: self.file_number,
-            next_shard: self.next_shard,
+            next_shard_to_save: self.next_shard_to_save,
             tables_hash_before: self.tables_hash,
             tables_hash_after: tables_hash(kv)?,
-            ids,
-            shards,
+            added_fingerprints: ids,
+            shard_snapshots: shards,
         };
         let body = canonical_bytes(&record);
         let length = u32::try_from(body.len()).unwrap_or_default();
         let padding = vec![0; padded_length(body.len()) - HEADER_BYTES - body.len()];
         let bytes = [&length.to_le_bytes()[..], &tagged_hash(FORMAT_TAG, &[&body]), &body, &padding].concat();
-        kv.write_cache_file(self.current_file_name(), self.offset, &bytes)?;
-        (self.offset, self.tables_hash) =
-            (self.offset + u64::try_from(bytes.len()).expect("a length fits"), record.tables_hash_after);
+        kv.write_cache_file(self.current_file_name(), self.write_offset, &bytes)?;
+        (self.write_offset, self.tables_hash) =
+            (self.write_offset + u64::try_from(bytes.len()).expect("a length fits"), record.tables_hash_after);
         Ok(())
     }
 
     /// Returns copies of the Bloom filter shards to save in the next journal record. Shards are taken round-robin until
     /// they total `words_min` words. Shards that have not been saved yet are also included.
-    fn collect_shards_to_save(&mut self, filter: &KeyFilter, words_min: usize) -> Vec<(u16, usize, Vec<u64>)> {
+    fn collect_shards_to_save(&mut self, filter: &KeyBloomFilter, words_min: usize) -> Vec<(u16, usize, Vec<u64>)> {
         let (mut taken, mut round_robin_words, mut words) = (Vec::new(), 0, 0);
         for number in 0..SHARD_COUNT {
-            let is_next = number == self.next_shard && round_robin_words < words_min;
-            self.next_shard += u16::from(is_next);
-            let Some(shard) = &*filter.shard(number) else { continue };
-            if is_next || (!shard.is_saved.load(Ordering::Relaxed) && words < RECORD_WORDS_MAX) {
-                round_robin_words += if is_next { shard.words.len() } else { 0 };
-                words += shard.words.len();
+            let is_next = number == self.next_shard_to_save && round_robin_words < words_min;
+            self.next_shard_to_save += u16::from(is_next);
+            let Some(shard) = &*filter.read_lock_shard(number) else { continue };
+            if is_next || (!shard.is_saved.load(Ordering::Relaxed) && words < BITMAP_WORDS_PER_RECORD_MAX) {
+                round_robin_words += if is_next { shard.bitmap_words.len() } else { 0 };
+                words += shard.bitmap_words.len();
                 shard.is_saved.store(true, Ordering::Relaxed);
-                let copy = shard.words.iter().map(|word| word.load(Ordering::Relaxed)).collect();
-                taken.push((number, shard.spare_capacity.load(Ordering::Relaxed), copy));
+                let copy = shard.bitmap_words.iter().map(|word| word.load(Ordering::Relaxed)).collect();
+                taken.push((number, shard.inserts_until_rebuild.load(Ordering::Relaxed), copy));
             }
         }
         taken
@@ -155,13 +162,16 @@ impl Journal {
 
 impl JournalRecord {
     fn replay(self, shards: &mut [Option<Shard>]) {
-        for id in self.ids {
-            shards[usize::from(id.shard())].iter().for_each(|shard| shard.add(id));
+        for id in self.added_fingerprints {
+            shards[usize::from(id.shard_number())].iter().for_each(|shard| shard.add(id));
         }
-        for (number, spare_capacity, words) in self.shards {
+        for (number, spare_capacity, words) in self.shard_snapshots {
             let words = words.into_iter().map(AtomicU64::new).collect();
-            shards[usize::from(number)] =
-                Some(Shard { words, spare_capacity: spare_capacity.into(), is_saved: true.into() });
+            shards[usize::from(number)] = Some(Shard {
+                bitmap_words: words,
+                inserts_until_rebuild: spare_capacity.into(),
+                is_saved: true.into(),
+            });
         }
     }
 }
@@ -188,6 +198,6 @@ fn read_record(kv: &dyn KvStore, file: &str, offset: u64) -> Option<(JournalReco
     let body =
         bytes.get(HEADER_BYTES..HEADER_BYTES + length).filter(|body| tagged_hash(FORMAT_TAG, &[body]) == hash)?;
     let record = JournalRecord::try_from_slice(body).ok()?;
-    let is_valid = record.shards.iter().all(|(number, _, words)| *number < SHARD_COUNT && !words.is_empty());
+    let is_valid = record.shard_snapshots.iter().all(|(number, _, words)| *number < SHARD_COUNT && !words.is_empty());
     is_valid.then_some((record, offset + u64::try_from(padded_length(length)).ok()?))
 }

@@ -21,7 +21,7 @@ type CacheSegment = HashMap<Party, Option<Arc<PolicyState>>>;
 #[derive(Default)]
 pub(crate) struct PolicyIndex {
     /// The checksum of each party's current state, so that a row cannot vanish or change unnoticed while the node runs.
-    checksums: HashMap<Party, Checksum>,
+    policy_checksums_by_party: HashMap<Party, Checksum>,
     has_overflowed: bool,
     /// The cached policy states in two segments, newer first. When the newer segment is full, it replaces the older
     /// segment.
@@ -35,8 +35,10 @@ fn checksum(row: &[u8]) -> Checksum {
 impl PolicyIndex {
     /// Records the checksum of a party's new policy state `row`, and evicts the party's old state from the cache.
     pub(super) fn insert(&mut self, party: Party, row: &[u8]) {
-        if self.checksums.len() < INDEXED_PARTIES_MAX || self.checksums.contains_key(&party) {
-            self.checksums.insert(party, checksum(row));
+        if self.policy_checksums_by_party.len() < INDEXED_PARTIES_MAX
+            || self.policy_checksums_by_party.contains_key(&party)
+        {
+            self.policy_checksums_by_party.insert(party, checksum(row));
         } else {
             self.has_overflowed = true;
         }
@@ -48,13 +50,13 @@ impl PolicyIndex {
     /// Returns whether the party may have a signing policy. False positives occur once the index has overflowed, but
     /// false negatives never do.
     pub(super) fn may_have_policy(&self, party: &Party) -> bool {
-        self.has_overflowed || self.checksums.contains_key(party)
+        self.has_overflowed || self.policy_checksums_by_party.contains_key(party)
     }
 
     /// Returns whether `row` matches the checksum of the party's current state. Always true for a party that is not
     /// indexed.
     pub(super) fn matches_checksum(&self, party: &Party, row: Option<&[u8]>) -> bool {
-        self.checksums.get(party).is_none_or(|expected| row.map(checksum) == Some(*expected))
+        self.policy_checksums_by_party.get(party).is_none_or(|expected| row.map(checksum) == Some(*expected))
     }
 
     pub(super) fn cached_state(&self, party: &Party) -> Option<Option<Arc<PolicyState>>> {
@@ -101,7 +103,7 @@ mod tests {
         index.insert(party(0), b"new");
         assert!(index.may_have_policy(&late) && index.cached_state(&late).is_none());
         assert!(index.matches_checksum(&party(0), Some(b"new")) && !index.matches_checksum(&party(0), Some(b"old")));
-        assert_eq!(index.checksums.len(), INDEXED_PARTIES_MAX);
+        assert_eq!(index.policy_checksums_by_party.len(), INDEXED_PARTIES_MAX);
     }
 
     #[test]

@@ -106,13 +106,16 @@ fn attestations_are_stored_in_order_and_survive_flushes_crashes_and_snapshots() 
     }
     let newest = replica.state().head().batch;
     let check = |state: &LedgerState| {
-        let all = state.attestations(0, 100).unwrap();
+        let all = state.encoded_attestation_page(0, 100).unwrap();
         assert_eq!(all.iter().map(|(_, bytes)| bytes.to_vec()).collect::<Vec<_>>(), stored);
         assert_eq!(all.iter().map(|(number, _)| *number).collect::<Vec<_>>(), (1..=9).collect::<Vec<_>>());
-        let page = state.attestations(4, 2).unwrap();
+        let page = state.encoded_attestation_page(4, 2).unwrap();
         assert_eq!(page.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [4, 5]);
         let status = state.proof_status();
-        assert_eq!((status.attestation_count, status.attested_batch, status.required_prover_count), (9, newest, 2));
+        assert_eq!(
+            (status.attestation_count, status.attested_through_batch, status.required_prover_count),
+            (9, newest, 2)
+        );
         for batch in 1..=newest {
             let attestations = state.attestations_for_batch(batch).unwrap();
             assert_eq!(
@@ -251,8 +254,8 @@ fn a_refutation_or_a_contradicting_proof_raises_an_alarm_until_its_prover_is_rem
     }
 }
 
-/// Checks that `attested_batch` stops before the first batch that a prover failed to prove, even if that prover proves
-/// later batches.
+/// Checks that `attested_through_batch` stops before the first batch that a prover failed to prove, even if that prover
+/// proves later batches.
 #[test]
 fn only_batches_proved_without_a_gap_count_as_attested() {
     let refuted = Verdict::Refuted(Box::new(Counterexample::new(Invariant::Outcome, "a node is faulty")));
@@ -282,17 +285,17 @@ fn only_batches_proved_without_a_gap_count_as_attested() {
             let after_gap = with_gap.attest(replica.state());
             assert_eq!(replica.attest(&after_gap), Ok(()));
             replica.crash_and_recover();
-            assert_eq!(replica.state().proof_status().attested_batch, proved);
+            assert_eq!(replica.state().proof_status().attested_through_batch, proved);
 
             // the other prover's proof covers the gap only while a single prover is required
             let all = without_gap.attest(replica.state());
             assert_eq!(replica.attest(&all), Ok(()));
             replica.state().flush().unwrap();
             let newest = replica.state().head().batch;
-            assert_eq!(replica.state().proof_status().attested_batch, newest);
+            assert_eq!(replica.state().proof_status().attested_through_batch, newest);
             replica.apply(LogPayload::Configure(ConfigurationChange::RequireProvers(2)));
             replica.crash_and_recover();
-            assert_eq!(replica.state().proof_status().attested_batch, proved);
+            assert_eq!(replica.state().proof_status().attested_through_batch, proved);
         }
     }
 }
@@ -317,7 +320,7 @@ fn attestations_of_pruned_batches_are_deleted() {
     let earliest = replica.state().earliest_batch();
     assert!(earliest > 50);
     assert!(matches!(replica.state().attestations_for_batch(1), Err(StateFault::Pruned { .. })));
-    let stored = replica.state().attestations(0, 1_000).unwrap();
+    let stored = replica.state().encoded_attestation_page(0, 1_000).unwrap();
     let attestations: Vec<Attestation> =
         stored.iter().map(|(_, bytes)| Attestation::try_from_slice(bytes).unwrap()).collect();
     assert_eq!(attestations[0].findings.statement.last_batch, earliest);
@@ -395,7 +398,7 @@ fn a_page_of_attestations_is_limited_in_bytes() {
     let mut pages = Vec::new();
     let mut next = 1;
     loop {
-        let page = replica.state().attestations(next, 1_000).unwrap();
+        let page = replica.state().encoded_attestation_page(next, 1_000).unwrap();
         let Some((last, _)) = page.last() else { break };
         next = last + 1;
         pages.push(page.iter().map(|(number, _)| *number).collect::<Vec<_>>());

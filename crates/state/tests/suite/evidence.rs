@@ -69,7 +69,7 @@ impl EvidenceFixture {
     }
 
     fn attested_batch(&self) -> u64 {
-        self.state().proof_status().attested_batch
+        self.state().proof_status().attested_through_batch
     }
 
     fn earliest_evidence_batch(&self) -> u64 {
@@ -126,7 +126,9 @@ impl EvidenceFixture {
 
     fn confirm_archive(&mut self, batches: RangeInclusive<u64>, last_attestation: u64) {
         let (first_batch, last_batch) = batches.into_inner();
-        self.replica.apply_bytes(&ArchiveConfirmation { first_batch, last_batch, last_attestation }.encode());
+        self.replica.apply_bytes(
+            &ArchiveConfirmation { first_batch, last_batch, last_attestation_number: last_attestation }.encode(),
+        );
     }
 
     fn next_batch_of(&self, prover: u8) -> Option<u64> {
@@ -185,7 +187,8 @@ fn a_long_prover_outage_loses_no_evidence_and_disk_space_is_freed_afterwards() {
     assert_serves_evidence(&redone, first);
 
     // Check that a replica that imports the exported state has the same evidence and the same state hashes.
-    let export_of = |state: &LedgerState| state.export_current().map(|()| state.exports().pop().unwrap()).unwrap();
+    let export_of =
+        |state: &LedgerState| state.export_current_state().map(|()| state.retained_exports().pop().unwrap()).unwrap();
     let (export, receiver) = (export_of(ledger.state()), TestReplica::new());
     import(receiver.state(), &export, &StatePart::ALL).unwrap();
     assert_eq!(compute_hashes(&export_of(receiver.state())), compute_hashes(&export));
@@ -211,8 +214,8 @@ fn a_long_prover_outage_loses_no_evidence_and_disk_space_is_freed_afterwards() {
 fn received_evidence_cannot_add_rows_to_the_history() {
     let mut ledger = EvidenceFixture::new(Protocol::NEWEST, &[10]);
     ledger.add_batches(2 * RETENTION_BATCHES);
-    ledger.state().export_current().unwrap();
-    let (export, receiver) = (ledger.state().exports().pop().unwrap(), TestReplica::new());
+    ledger.state().export_current_state().unwrap();
+    let (export, receiver) = (ledger.state().retained_exports().pop().unwrap(), TestReplica::new());
     compute_hashes(&export);
     let newest = ledger.newest_batch().to_be_bytes();
     for (table, row) in [(Table::Batches, newest.to_vec()), (Table::Heads, [1_u64.to_be_bytes(), newest].concat())] {
@@ -445,7 +448,7 @@ fn batches_and_attestations_are_pruned_only_after_the_archive_has_confirmed_them
         ledger.restart();
         ledger.restart();
         assert!(ledger.is_fully_pruned());
-        assert_eq!(ledger.state().attestations(1, 1).unwrap()[0].0 == 1, is_first_retained);
+        assert_eq!(ledger.state().encoded_attestation_page(1, 1).unwrap()[0].0 == 1, is_first_retained);
     }
     ledger.run_with_prover(10);
     assert!(!ledger.is_fully_pruned());

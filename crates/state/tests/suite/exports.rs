@@ -22,7 +22,7 @@ use crate::support::{TestReplica, all_holdings, asset, issue, key};
 
 pub(crate) fn compute_hashes(export: &StateExport) -> StateHashes {
     while export.hashes().is_none() {
-        export.advance_hashing().unwrap();
+        export.advance_chunk_hashing().unwrap();
     }
     export.hashes().unwrap()
 }
@@ -30,7 +30,7 @@ pub(crate) fn compute_hashes(export: &StateExport) -> StateHashes {
 /// Waits for any pending state export to be created, and returns the newest export.
 fn newest_export(state: &LedgerState) -> Arc<StateExport> {
     state.await_export().unwrap();
-    state.exports().pop().unwrap()
+    state.retained_exports().pop().unwrap()
 }
 
 fn export_now(state: &LedgerState) -> Arc<StateExport> {
@@ -49,7 +49,7 @@ pub(crate) fn import(state: &LedgerState, export: &StateExport, parts: &[StatePa
             import.add_chunk(*part, &chunk)?;
         }
     }
-    assert_eq!(Some(state.complete_import(&import)?), export.position());
+    assert_eq!(Some(state.complete_import(&import)?), export.applied_raft_position());
     state.finish_restore(Box::new(import)).map(drop)
 }
 
@@ -225,9 +225,9 @@ fn adding_changing_or_deleting_any_row_changes_the_state_hashes() {
     let hashes = || {
         let snapshot = kv.checkpoint(bytes::Bytes::new(), Box::new(|| {})).unwrap();
         replica.state().export_snapshot(&*snapshot).ok()?;
-        let export = replica.state().exports().pop().unwrap();
+        let export = replica.state().retained_exports().pop().unwrap();
         while export.hashes().is_none() {
-            export.advance_hashing().ok()?;
+            export.advance_chunk_hashing().ok()?;
         }
         export.hashes()
     };
@@ -242,7 +242,7 @@ fn adding_changing_or_deleting_any_row_changes_the_state_hashes() {
             | Table::Owners
             | Table::Spent
             | Table::Batches
-            | Table::Tiles
+            | Table::MerkleTiles
             | Table::Heads
             | Table::Attestations => Vec::new(),
         };
@@ -277,7 +277,7 @@ fn adding_changing_or_deleting_any_row_changes_the_state_hashes() {
 fn an_import_without_indexes_rebuilds_them_from_retained_history() {
     let (source, replica) = (populated_replica(), TestReplica::new());
     let export = export_now(source.state());
-    let required: Vec<_> = StatePart::ALL.into_iter().filter(|part| !part.is_index()).collect();
+    let required: Vec<_> = StatePart::ALL.into_iter().filter(|part| !part.is_lookup_index()).collect();
     import(replica.state(), &export, &required).unwrap();
     let (hashes, imported_hashes) = (compute_hashes(&export), compute_hashes(&export_now(replica.state())));
     assert!(required.iter().all(|part| hashes[part] == imported_hashes[part]));
@@ -298,7 +298,7 @@ fn an_import_is_refused_if_it_is_older_incomplete_or_hides_rows_in_another_part(
     let (head, newer) = (replica.state().head(), export_now(replica.state()));
     let refusal = |export, parts: &[StatePart]| import(replica.state(), export, parts).unwrap_err().to_string();
     assert!(refusal(&older, &StatePart::ALL).contains("older"));
-    assert!(refusal(&newer, &[StatePart::Ledger, StatePart::Cluster]).contains("incomplete"));
+    assert!(refusal(&newer, &[StatePart::Ledger, StatePart::ClusterMetadata]).contains("incomplete"));
     let outputs = newer.chunk(StatePart::Ledger, 1).unwrap().unwrap();
     let hidden = replica.state().begin_import().unwrap().add_chunk(StatePart::Proofs, &outputs);
     assert!(matches!(hidden, Err(StateFault::ImportRefused(_))));
@@ -337,5 +337,5 @@ fn a_ledger_without_governors_ignores_snapshot_points() {
     let mut replica = ungoverned_replica(Protocol::GOVERNORS);
     replica.apply_snapshot_point();
     replica.state().flush().unwrap();
-    assert!(replica.state().exports().is_empty());
+    assert!(replica.state().retained_exports().is_empty());
 }

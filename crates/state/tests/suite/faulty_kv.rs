@@ -48,7 +48,7 @@ impl FaultyKv {
     }
 
     fn check_writes(&self) -> Result<(), StorageFault> {
-        if self.should_fail_writes.load(Ordering::Relaxed) { Err(StorageFault::Stopped) } else { Ok(()) }
+        if self.should_fail_writes.load(Ordering::Relaxed) { Err(StorageFault::EngineClosed) } else { Ok(()) }
     }
 }
 
@@ -75,7 +75,7 @@ impl KvStore for FaultyKv {
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
         if self.should_fail_next_scan.swap(false, Ordering::Relaxed) {
-            return Err(StorageFault::Stopped);
+            return Err(StorageFault::EngineClosed);
         }
         self.run_read_hook(self.kv.scan(table, prefix, from, limit))
     }
@@ -97,8 +97,8 @@ impl KvStore for FaultyKv {
         self.kv.sync()
     }
 
-    fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
-        self.kv.expire(table, expiry)
+    fn set_row_expiry(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
+        self.kv.set_row_expiry(table, expiry)
     }
 
     fn checkpoint(
@@ -115,7 +115,7 @@ impl KvStore for FaultyKv {
 
     fn create_detached_tables(
         &self,
-        content: storage::DetachedContent<'_>,
+        content: storage::InitialTableContent<'_>,
     ) -> Result<Box<dyn storage::DetachedTables>, StorageFault> {
         self.kv.create_detached_tables(content)
     }

@@ -73,7 +73,7 @@ fn a_large_paced_flush_completes_with_or_without_a_waiter() {
                 state.flush().unwrap();
             });
         }
-        assert_eq!(state.durable_position(), state.position());
+        assert_eq!(state.durable_raft_position(), state.applied_raft_position());
     }
     assert_eq!(replica.rows(Table::Owners).len(), 24_000);
     let before = all_holdings(replica.state(), 3, 1_000);
@@ -94,7 +94,7 @@ fn a_paced_flush_stops_pausing_for_a_waiter_or_a_shutdown() {
         std::thread::spawn(move || done.send(flush(&state).is_ok()));
         written
     };
-    let interrupts: [fn(&LedgerState); 2] = [|state| state.flush().unwrap(), LedgerState::stop_pacing];
+    let interrupts: [fn(&LedgerState); 2] = [|state| state.flush().unwrap(), LedgerState::disable_flush_throttling];
     for (index, interrupt) in (1..).zip(interrupts) {
         apply_validator_change(&state, index);
         kv.extra_write_pause_count.store(PAUSE_COUNT, Ordering::Relaxed);
@@ -113,7 +113,7 @@ fn a_paced_flush_stops_pausing_for_a_waiter_or_a_shutdown() {
 fn the_number_of_entries_alone_makes_a_flush_due() {
     let path = tempfile::tempdir().unwrap();
     let state = open_state(path.path())
-        .with_flush_thresholds(FlushThresholds { entry_count: 10, ..FlushThresholds::default() });
+        .with_flush_thresholds(FlushThresholds { log_entry_count: 10, ..FlushThresholds::default() });
     (1..=9).for_each(|index| apply_validator_change(&state, index));
     assert_eq!(state.overlay_fill_percent(), 90);
     state.flush().unwrap();
@@ -151,5 +151,5 @@ fn changes_stay_readable_after_repeated_failed_flushes() {
         apply_validator_change(&state, index);
         assert!((1..=index).all(|batch| state.batch(batch).unwrap().is_some()));
     }
-    assert_eq!(state.durable_position(), None);
+    assert_eq!(state.durable_raft_position(), None);
 }

@@ -27,7 +27,7 @@ fn party(number: u8) -> Party {
 
 pub(crate) fn set_incarnation(replica: &TestReplica, byte: u8) {
     let incarnation: Incarnation = borsh::from_slice(&[byte; 16]).unwrap();
-    replica.state().assign_new_incarnation(incarnation, replica.state().position().unwrap()).unwrap();
+    replica.state().assign_new_incarnation(incarnation, replica.state().applied_raft_position().unwrap()).unwrap();
 }
 
 pub(crate) fn sign_change(replica: &TestReplica, edit: impl Fn(&mut GovernedChange), signers: &[u8]) -> SignedChange {
@@ -41,7 +41,7 @@ pub(crate) fn sign_change(replica: &TestReplica, edit: impl Fn(&mut GovernedChan
 pub(crate) fn try_configure(replica: &mut TestReplica, change: ConfigurationChange) -> bool {
     matches!(
         replica.apply(LogPayload::Configure(change)),
-        EntryResult::ConfigurationProcessed { has_changed: true }
+        EntryResult::ConfigurationProcessed { has_configuration_changed: true }
     )
 }
 
@@ -235,7 +235,7 @@ fn a_binary_stops_at_a_signed_change_to_an_unsupported_protocol() {
         sign_change(&replica, |change| change.after.protocol = Protocol::NEWEST.next().unwrap(), &[71, 72]).carrier();
     let entry = LogEntry { log_time: LogTime::ZERO, payload: LogPayload::Configure(raise.clone()) }.encode();
     let applied = replica.state().apply(&Serial, 99, Some(&entry), Bytes::new());
-    assert!(matches!(applied, Err(StateFault::NewerProtocol { .. })));
+    assert!(matches!(applied, Err(StateFault::UnsupportedProtocol { .. })));
     assert_eq!(replica.state().head(), head);
     assert!(matches!(replay_finding(&replay, head, raise), Some(Finding::Inconclusive(_))));
 }

@@ -29,7 +29,7 @@ fn notes_are_not_sequenced_before_their_protocol_version_is_active() {
             replica.state().event_by_reference(&party, &reference).unwrap().unwrap().0.transaction,
             payment.id()
         );
-        assert_eq!(replica.state().settlement(&note.id().index_key()).unwrap(), None);
+        assert_eq!(replica.state().find_settled_terms(&note.id().index_key()).unwrap(), None);
         replica.state().flush().unwrap();
         replica.crash_and_recover();
     }

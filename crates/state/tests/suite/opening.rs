@@ -22,7 +22,7 @@ fn a_snapshot_restores_the_whole_state_elsewhere() {
     }
     let snapshot = replica.state().snapshot().unwrap();
     let (_directory, restored) = restore_snapshot(&*snapshot);
-    assert_eq!(restored.position(), replica.state().position());
+    assert_eq!(restored.applied_raft_position(), replica.state().applied_raft_position());
     assert_eq!(restored.head(), replica.state().head());
     assert_eq!(all_holdings(&restored, 1, 6), all_holdings(replica.state(), 1, 100));
 }
@@ -70,12 +70,15 @@ fn the_active_protocol_is_stored_and_older_binaries_refuse_it() {
     let old = state.with_newest_supported_protocol(Protocol::FIRST).unwrap();
     let head = old.head();
     let stopped = old.apply(&Serial, 1, Some(&bytes), Bytes::new()).unwrap_err();
-    assert!(matches!(stopped, StateFault::UnreadableEntry { index: 1, .. }), "{stopped}");
+    assert!(matches!(stopped, StateFault::UnreadableEntry { log_entry_index: 1, .. }), "{stopped}");
     assert_eq!(old.head(), head);
     drop(old);
     replica.state = Some((LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap(), kv));
 
-    assert!(matches!(replica.apply(entry), EntryResult::ConfigurationProcessed { has_changed: true }));
+    assert!(matches!(
+        replica.apply(entry),
+        EntryResult::ConfigurationProcessed { has_configuration_changed: true }
+    ));
     replica.state().flush().unwrap();
     let after = core(&replica);
     assert_eq!((after.len(), after.last()), (before.len() + 1, Some(&second.number())));
@@ -84,14 +87,14 @@ fn the_active_protocol_is_stored_and_older_binaries_refuse_it() {
     let reopened = LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap();
     assert_eq!(reopened.configuration().protocol, second);
     let refused = reopened.with_newest_supported_protocol(Protocol::FIRST).unwrap_err();
-    assert!(matches!(refused, StateFault::NewerProtocol { .. }), "{refused}");
+    assert!(matches!(refused, StateFault::UnsupportedProtocol { .. }), "{refused}");
 
     // this binary refuses a ledger whose version is newer than it supports
     let mut newer = after.to_vec();
     *newer.last_mut().unwrap() = Protocol::NEWEST.number() + 1;
     kv.write(WriteOptions::default(), &|changes| changes.put(Table::Meta, b"core", &newer)).unwrap();
     let refused = LedgerState::open(kv, identity(), Limits::V1).unwrap_err();
-    assert!(matches!(refused, StateFault::NewerProtocol { .. }), "{refused}");
+    assert!(matches!(refused, StateFault::UnsupportedProtocol { .. }), "{refused}");
 }
 
 #[test]

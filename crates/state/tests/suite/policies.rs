@@ -66,8 +66,8 @@ fn is_refused(result: &EntryResult) -> bool {
 
 fn assert_policies_match(state: &LedgerState, table: &PolicyTable, records: &[PolicyRecord]) {
     let (summary, size) = (state.policy_summary(), state.head().size);
-    let pending = table.states.values().filter(|state| state.pending.is_some()).count();
-    let counts = [table.states.len(), records.len(), pending].map(|count| u64::try_from(count).unwrap());
+    let pending = table.states_by_party.values().filter(|state| state.pending.is_some()).count();
+    let counts = [table.states_by_party.len(), records.len(), pending].map(|count| u64::try_from(count).unwrap());
     assert_eq!(
         ([summary.party_count, summary.change_count, summary.pending_recovery_count], summary.recovery_clock),
         (counts, table.clock)
@@ -75,7 +75,7 @@ fn assert_policies_match(state: &LedgerState, table: &PolicyTable, records: &[Po
     for party in (0..4).map(|number| key(number).party()) {
         let party_records: Vec<_> =
             records.iter().filter(|record| record.signed_change.change.party == party).cloned().collect();
-        assert_eq!(state.policies(&[party]).unwrap().0, [table.states.get(&party).cloned()]);
+        assert_eq!(state.policies(&[party]).unwrap().0, [table.states_by_party.get(&party).cloned()]);
         assert_eq!(state.policy_changes(&party, 0, usize::MAX).unwrap(), party_records);
         assert!(state.policy_changes(&party, 1, 2).unwrap().iter().eq(party_records.iter().skip(1).take(2)));
         let id_at = |at| party_records.iter().rfind(|record| record.sequence.get() < at).map(|record| record.state.id);
@@ -84,7 +84,7 @@ fn assert_policies_match(state: &LedgerState, table: &PolicyTable, records: &[Po
             let found = state.policy_at(&party, Sequence::new(at)).unwrap();
             assert_eq!(found.map(|(state, until)| (state.id, until.get())), id_at(at).map(|id| (id, end)));
         }
-        assert!(matches!(state.policy_at(&party, size), Err(StateFault::OutOfRange)));
+        assert!(matches!(state.policy_at(&party, size), Err(StateFault::LogSizeOutOfRange)));
     }
 }
 
@@ -98,18 +98,18 @@ proptest! {
         let (mut replica, redone) = (policy_replica(), TestReplica::new());
         let (mut table, mut records) = (PolicyTable::default(), Vec::new());
         table.clock.log_time = replica.state().head().log_time;
-        table.advance(replica.now(), &[]);
+        table.apply_batch(replica.now(), &[]);
         replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(10_000))));
         apply_missing_batches(redone.state(), replica.state());
         for (bundle, event) in steps {
             let (log_time, mut changes) = (replica.now(), Vec::new());
             for (party, kind) in bundle {
-                let current = table.states.get(&key(party).party()).map(Arc::as_ref);
+                let current = table.states_by_party.get(&key(party).party()).map(Arc::as_ref);
                 let (signed, sequence) = (signed_policy_change(party, current, kind), Sequence::new(records.len().try_into().unwrap()));
                 changes.push(signed.clone());
                 if let Ok(state) = PolicyState::after(current, &signed, sequence, table.clock.advanced_to(log_time)) {
                     records.push(PolicyRecord { sequence, log_time, signed_change: signed, state });
-                    table.advance(log_time, &records);
+                    table.apply_batch(log_time, &records);
                 }
             }
             submit_policy_changes(&mut replica, changes);
@@ -123,8 +123,8 @@ proptest! {
         }
         assert!(replica.state().earliest_batch() > 1);
         let ((_directory, installed), imported) = (restore_snapshot(&*replica.state().snapshot().unwrap()), TestReplica::new());
-        replica.state().export_current().unwrap();
-        let export = replica.state().exports().pop().unwrap();
+        replica.state().export_current_state().unwrap();
+        let export = replica.state().retained_exports().pop().unwrap();
         import(imported.state(), &export, &StatePart::ALL).unwrap();
         for other in [redone.state(), &installed, imported.state()] {
             assert_policies_match(other, &table, &records);
@@ -137,7 +137,7 @@ proptest! {
 fn a_bundle_that_was_prepared_before_a_rotation_is_refused_after_it() {
     for flushes in 0..3 {
         let mut replica = policy_replica();
-        let prepared = replica.state().prepare(&Serial, &founding_key_entry(&replica)).unwrap();
+        let prepared = replica.state().prepare_bundle(&Serial, &founding_key_entry(&replica)).unwrap();
         submit_policy_changes(&mut replica, vec![signed_policy_change(0, None, 0)]);
         (0..flushes).for_each(|_| replica.state().flush().unwrap());
         assert!(is_refused(
@@ -146,21 +146,23 @@ fn a_bundle_that_was_prepared_before_a_rotation_is_refused_after_it() {
     }
 }
 
-/// Checks that a signing policy is cached after its first use. The test detects disk reads with `try_apply`, which
-/// returns `None` instead of reading the disk.
+/// Checks that a signing policy is cached after its first use. The test detects disk reads with
+/// `try_apply_without_blocking`, which returns `None` instead of reading the disk.
 #[test]
 fn only_the_first_use_of_a_stored_policy_reads_the_disk() {
     let mut replica = policy_replica();
     submit_policy_changes(&mut replica, vec![signed_policy_change(1, None, 0)]);
     (0..2).for_each(|_| replica.state().flush().unwrap());
-    assert!(!is_refused(&replica.state().try_apply(&founding_key_entry(&replica), Bytes::new()).unwrap().result));
+    assert!(!is_refused(
+        &replica.state().try_apply_without_blocking(&founding_key_entry(&replica), Bytes::new()).unwrap().result
+    ));
     submit_policy_changes(&mut replica, vec![signed_policy_change(0, None, 0)]);
     replica.state().flush().unwrap();
     replica.crash_and_recover();
     let entry = founding_key_entry(&replica);
-    assert!(replica.state().try_apply(&entry, Bytes::new()).is_none());
-    replica.state().prepare(&Serial, &entry).unwrap();
-    assert!(is_refused(&replica.state().try_apply(&entry, Bytes::new()).unwrap().result));
+    assert!(replica.state().try_apply_without_blocking(&entry, Bytes::new()).is_none());
+    replica.state().prepare_bundle(&Serial, &entry).unwrap();
+    assert!(is_refused(&replica.state().try_apply_without_blocking(&entry, Bytes::new()).unwrap().result));
 }
 
 #[test]
@@ -196,9 +198,9 @@ fn every_deleted_or_altered_row_is_detected() {
 
     set(&[b"policy/".as_slice(), key(0).party().as_bytes(), &[0xff; 8]].concat(), None);
     assert!(state.apply(&Serial, 0, Some(&founding_key_entry(&replica)), Bytes::new()).unwrap_err().is_corruption());
-    state.export_current().unwrap();
+    state.export_current_state().unwrap();
     assert!(matches!(
-        import(peer.state(), &state.exports()[0], &StatePart::ALL),
+        import(peer.state(), &state.retained_exports()[0], &StatePart::ALL),
         Err(StateFault::ImportRefused(_))
     ));
     let snapshot = state.snapshot().unwrap();
@@ -219,7 +221,7 @@ fn an_older_ledger_has_no_policy_rows_and_a_restore_hold_does_not_change_its_sta
     replica.crash_and_recover();
     assert!(replica.state().restore_hold().unwrap().blocks_all_parties);
     assert_eq!(replica.state().compute_restore_point(&|_| {}).unwrap(), before);
-    let entry = RestoreHoldUpdate::Resume { parties_to_unblock: Vec::new() }.encode();
+    let entry = RestoreHoldUpdate::ReopenCluster { parties_to_unblock: Vec::new() }.encode();
     assert_eq!(hex::encode(&entry), "0b0000000000000000050100000000");
     replica.state().apply(&Serial, 0, Some(&entry), Bytes::new()).unwrap();
     assert_eq!(replica.state().restore_hold(), None);

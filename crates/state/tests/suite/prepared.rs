@@ -39,7 +39,7 @@ fn apply_payment(input: &LiveOutput, intervening: InterveningEntry, flushes: usi
     let [referenced, rival] = [8, 9].map(|nonce| with_notes(&replica, &issue(nonce, 4, 1), 0, notes()));
     let payload = LogPayload::Bundle(bundle_of(replica.state(), &[pay(2, 1, input, 2), referenced]));
     let entry = LogEntry { log_time: LogTime::ZERO, payload }.encode();
-    let prepared = is_prepared.then(|| replica.state().prepare(&Serial, &entry).unwrap());
+    let prepared = is_prepared.then(|| replica.state().prepare_bundle(&Serial, &entry).unwrap());
     match intervening {
         InterveningEntry::OtherPayment => drop(replica.submit(&[issue(3, 3, 1)])),
         InterveningEntry::InputCreated => drop(replica.submit(&[issue(1, 1, 100)])),

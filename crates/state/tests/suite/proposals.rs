@@ -216,7 +216,7 @@ proptest! {
         }
         // every party named in the terms learns that the allocation was consumed
         for batch in 1..=replica.state().head().batch {
-            let update = replica.state().batch_update(batch).unwrap().unwrap();
+            let update = replica.state().batch_output_changes(batch).unwrap().unwrap();
             for (output, _) in &update.consumed {
                 if let Contract::Allocation(locked) = output.contract {
                     prop_assert_eq!(&update.revealed[&output.id], &known[&locked.terms].parties());
@@ -251,7 +251,7 @@ fn terms_settle_once_within_the_retained_history() {
     };
     let (old, new) = (issuer_terms(1), issuer_terms(2));
     assert!(settle(&mut replica, &old).is_ok() && settle(&mut replica, &old).is_ok());
-    assert_eq!(replica.state().settlement(&old.id()).unwrap(), None);
+    assert_eq!(replica.state().find_settled_terms(&old.id()).unwrap(), None);
     replica.raise_protocol_to(ledger::protocol::Protocol::REGISTRY);
     let first_old = settle(&mut replica, &old).expect("what settled before that version counts for nothing");
     let first_new = settle(&mut replica, &new).unwrap();

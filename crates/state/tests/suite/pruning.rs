@@ -105,7 +105,7 @@ fn transaction_for_step(
 /// into memory, or a full checkpoint loaded into an archive on disk.
 pub(crate) fn restart_replay(replay: &Replay, scratch: &Path, mode: usize) -> Replay {
     let (mut checkpoint, mut archive) = (Vec::new(), open_archive(scratch, None).unwrap());
-    checkpoint::write(replay, &mut checkpoint).unwrap();
+    checkpoint::write_checkpoint(replay, &mut checkpoint).unwrap();
     assert!(
         ReplayCheckpoint::from_bytes(&checkpoint[..checkpoint.len() - 40]).is_err(),
         "a truncated checkpoint is detected"
@@ -158,7 +158,7 @@ fn check_pruned(replica: &TestReplica, retained: &[(u64, OutcomeRecord)]) {
         assert_eq!(state.refund(&terms).unwrap(), Some(refund));
     }
     for (terms, sequence) in &settled {
-        let (known, by) = state.settlement(terms).unwrap().unwrap();
+        let (known, by) = state.find_settled_terms(terms).unwrap().unwrap();
         assert_eq!(known.id(), *terms);
         assert!(retained.iter().any(|record| (record.sequence, record.transaction) == (*sequence, by)));
         let name = TransactionId::from_bytes(*terms.as_bytes());
@@ -171,7 +171,7 @@ fn check_pruned(replica: &TestReplica, retained: &[(u64, OutcomeRecord)]) {
         assert!(matches!(pruned, Err(StateFault::Pruned { earliest_batch }) if earliest_batch == earliest));
     }
     for batch in earliest..=newest {
-        state.batch_update(batch).unwrap().unwrap();
+        state.batch_output_changes(batch).unwrap().unwrap();
     }
     let node = key(7);
     let head = SignedHead { head: state.head(), signatures: vec![state.head().sign(&node)] };

@@ -61,7 +61,8 @@ fn transactions_for_step(step: &LedgerStep, state: &LedgerState, nonce: u64) -> 
 fn sum_of_changes(state: &LedgerState, party: ledger::Party) -> AssetBalances {
     let mut sums = AssetBalances::new();
     for number in 1..=state.head().batch {
-        let (batch, update) = (state.batch(number).unwrap().unwrap(), state.batch_update(number).unwrap().unwrap());
+        let (batch, update) =
+            (state.batch(number).unwrap().unwrap(), state.batch_output_changes(number).unwrap().unwrap());
         let events =
             derive_change_events(&batch.records, &update.created, update.consumed.iter().copied(), &update.events);
         for change in events.iter().flat_map(|event| &event.changes).filter(|change| change.party == party) {
@@ -120,7 +121,7 @@ proptest! {
         let held: usize = (1..5).map(|owner| all_holdings(flushing.state(), owner, 7).len()).sum();
         prop_assert_eq!(u64::try_from(held).unwrap(), flushing.state().unspent_count());
         for batch in 1..=unflushed.state().head().batch {
-            prop_assert_eq!(unflushed.state().batch_update(batch).unwrap(), flushing.state().batch_update(batch).unwrap());
+            prop_assert_eq!(unflushed.state().batch_output_changes(batch).unwrap(), flushing.state().batch_output_changes(batch).unwrap());
         }
     }
 }

@@ -162,7 +162,7 @@ fn a_protocol_upgrade_retains_references_in_history_and_reports_older_ones_as_pr
     let mut replica = pruning_replica(Protocol::REGISTRY);
     assert!(matches!(
         replica.apply(reference_retention_payload(Some(60))),
-        EntryResult::ConfigurationProcessed { has_changed: false }
+        EntryResult::ConfigurationProcessed { has_configuration_changed: false }
     ));
     assert!(pay(&mut replica, 1).is_committed());
     let lost = reference_status(&replica, 0, 1);
@@ -200,7 +200,7 @@ fn references_are_deleted_and_reusable_after_the_retention_period() {
     for (seconds, changed) in [(9, false), (20, true), (20, false)] {
         let result = replica.apply(reference_retention_payload(Some(seconds)));
         assert!(
-            matches!(result, EntryResult::ConfigurationProcessed { has_changed: found } if found == changed),
+            matches!(result, EntryResult::ConfigurationProcessed { has_configuration_changed: found } if found == changed),
             "{seconds}"
         );
     }
@@ -235,7 +235,7 @@ fn retained_references_have_the_documented_size() {
         let rows = replica.rows(Table::Transactions);
         let bytes: usize =
             rows.iter().filter(is_retained_reference_row).map(|(key, value)| key.len() + value.len()).sum();
-        let tables = replica.state().table_bytes().unwrap();
+        let tables = replica.state().disk_bytes_per_table().unwrap();
         let on_disk = tables.iter().find(|(table, _)| *table == Table::Transactions).unwrap().1 / TRANSACTION_COUNT;
         let bytes = u64::try_from(bytes).unwrap() / TRANSACTION_COUNT;
         println!("{kind} in batches of {batch}: {bytes} bytes in rows, {on_disk} on disk");
@@ -291,7 +291,7 @@ fn a_proposal_and_its_closing_event_survive_history_pruning() {
                 (reference_status(&replica, 1, 1).found, reference_status(&replica, 1, 1).ended),
                 (open.found.clone(), Some(ended.clone()))
             );
-            let settled_by = replica.state().settled_by(&terms.id()).unwrap();
+            let settled_by = replica.state().settling_transaction_id(&terms.id()).unwrap();
             assert_eq!(settled_by, (unlock == Unlock::Settle).then_some(ending.id()));
             compact_and_restart(&mut replica);
         }

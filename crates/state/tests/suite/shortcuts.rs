@@ -32,10 +32,10 @@ fn upgraded_replica() -> TestReplica {
 /// inline.
 fn apply_to_both([inline_replica, regular_replica]: &mut [TestReplica; 2], bundle: CertifiedBundle) -> bool {
     let (bytes, position) = (encode_log_entry(regular_replica, bundle.clone()), Bytes::from_static(b"position"));
-    let before = inline_replica.state().position_and_head();
-    let inline = inline_replica.state().try_apply(&bytes, position.clone());
+    let before = inline_replica.state().raft_position_and_head();
+    let inline = inline_replica.state().try_apply_without_blocking(&bytes, position.clone());
     assert!(
-        inline.is_some() || inline_replica.state().position_and_head() == before,
+        inline.is_some() || inline_replica.state().raft_position_and_head() == before,
         "an entry that is declined changes nothing"
     );
     let is_inline = inline.is_some();
@@ -69,7 +69,8 @@ fn only_a_small_bundle_that_needs_no_disk_read_is_applied_inline() {
     assert!(submit(&mut both, &[settle_by_issue(10, &issuer_terms(2))]), "the filter knows that these are new");
 }
 
-/// An event that occurs after a log entry's effects are precomputed and before `try_apply` is next called.
+/// An event that occurs after a log entry's effects are precomputed and before `try_apply_without_blocking` is next
+/// called.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Interruption {
     Nothing,
@@ -90,10 +91,10 @@ fn cases_changed_by_precomputing() -> Vec<Interruption> {
         let bundle = bundle_of(replica.state(), &[pay(2, 1, &input, 3)]);
         let mut bytes = encode_log_entry(&replica, bundle.clone());
         if precomputes {
-            let before = replica.state().position_and_head();
+            let before = replica.state().raft_position_and_head();
             replica.state().cache_verified_certificates(&bundle.certificates);
-            replica.state().precompute(bytes.clone().into());
-            assert_eq!(replica.state().position_and_head(), before);
+            replica.state().precompute_entry_effects(bytes.clone().into());
+            assert_eq!(replica.state().raft_position_and_head(), before);
         }
         match case {
             Nothing => {}
@@ -110,7 +111,7 @@ fn cases_changed_by_precomputing() -> Vec<Interruption> {
             }
         }
         let position = Bytes::from_static(b"position");
-        let inline = replica.state().try_apply(&bytes, position.clone());
+        let inline = replica.state().try_apply_without_blocking(&bytes, position.clone());
         assert!(
             case != FlushedTwice || inline.is_some() == precomputes,
             "only precomputed effects need no input from disk"
@@ -199,8 +200,8 @@ fn a_flush_frees_overlay_capacity_before_it_writes_to_disk() {
     replica.submit(&[issue(1, 1, 100)]);
     let (state, seen) = (replica.state(), Cell::new(None));
     state
-        .flush_to_free_memory(&|| seen.set(Some((state.overlay_metrics().row_count, state.durable_position()))))
+        .flush_to_free_memory(&|| seen.set(Some((state.overlay_metrics().row_count, state.durable_raft_position()))))
         .unwrap();
     assert_eq!(seen.take(), Some((0, None)));
-    assert_eq!(state.durable_position(), state.position());
+    assert_eq!(state.durable_raft_position(), state.applied_raft_position());
 }

@@ -126,7 +126,7 @@ impl TestReplica {
     ) -> (Vec<MemberResult>, Vec<OutcomeRecord>) {
         let bundle = bundle_of(self.state(), transactions);
         match self.apply(LogPayload::Bundle(bundle)) {
-            EntryResult::BundleApplied { results, batch, .. } => {
+            EntryResult::BundleApplied { transaction_results: results, batch, .. } => {
                 (results, batch.map_or_else(Vec::new, |batch| batch.records.clone()))
             }
             other @ (EntryResult::BundleNotAdmitted(_)
@@ -155,7 +155,7 @@ impl TestReplica {
     pub(crate) fn crash_and_recover(&mut self) {
         self.state = None;
         self.state = Some(open_state_with_limits(self.directory.path(), self.limits));
-        let durable = self.state().position();
+        let durable = self.state().applied_raft_position();
         let next =
             durable.map_or(0, |bytes| usize::try_from(u64::from_le_bytes(bytes[..].try_into().unwrap())).unwrap() + 1);
         for index in next..self.log.len() {

@@ -33,12 +33,12 @@ use seams::sync::RwLock;
 
 pub(crate) use self::expiry::CompactionRules;
 pub use self::volume::RocksVolume;
-use self::{detached::RocksDetachedTables, restore::Restore, snapshots::Snapshots};
-use super::{DetachedContent, DetachedTables, KvChanges, KvStore, RowExpiry, Table, WriteOptions, WriteProgress};
+use self::{detached::RocksDetachedTables, restore::SnapshotRestore, snapshots::Snapshots};
+use super::{DetachedTables, InitialTableContent, KvChanges, KvStore, RowExpiry, Table, WriteOptions, WriteProgress};
 use crate::{
     ScrubItem, StorageFault,
     directory::{self, LockedDirectory},
-    fault::{Poison, display_bytes},
+    fault::{StickyWriteFault, display_bytes},
     pacing,
     snapshot::{Manifest, SnapshotSink, SnapshotSource},
     uncached,
@@ -78,7 +78,7 @@ pub struct KvOptions {
     pub write_buffers_total_bytes: usize,
     /// The number of threads that flush and compact tables. With three, one thread flushes, and small compactions
     /// continue alongside a long one.
-    pub background_jobs: i32,
+    pub background_thread_count: i32,
     /// The combined write rate limit for flushes and compaction. Flushes have priority. A limit of 64 MiB/s is too low
     /// for flushes under full load, and RocksDB's auto-tuned limit delays them by 7 to 20 s when load begins.
     pub write_bytes_per_second: i64,
@@ -90,7 +90,7 @@ impl Default for KvOptions {
             block_cache_bytes: 256 << 20,
             write_buffer_bytes: 256 << 20,
             write_buffers_total_bytes: 512 << 20,
-            background_jobs: 3,
+            background_thread_count: 3,
             write_bytes_per_second: 128 << 20,
         }
     }
@@ -107,7 +107,7 @@ struct RocksInner {
     /// The database that is currently in use. Every operation takes the read lock, and a restore takes the write lock
     /// to swap in a new database.
     database: RwLock<LedgerDatabase>,
-    poison: Poison,
+    sticky_write_fault: StickyWriteFault,
     snapshots: Snapshots,
     /// The next unused number for a `ledger-<n>/` database directory.
     next_database_number: AtomicU64,
@@ -122,9 +122,9 @@ struct RocksChanges<'a> {
     /// The column family of each table, in the order of [`Table::ALL`].
     column_families: [&'a ColumnFamily; Table::ALL.len()],
     batch: WriteBatch,
-    batch_bytes: usize,
+    buffered_bytes: usize,
     /// The size, in bytes, at which the buffered rows are written to RocksDB as one chunk.
-    chunk_bytes: usize,
+    chunk_bytes_max: usize,
     chunk_started_at: Instant,
     has_multiple_chunks: bool,
     /// Size of all keys and values so far, in bytes.
@@ -169,7 +169,7 @@ impl RocksKv {
             directory,
             options,
             database: RwLock::new(database),
-            poison: Poison::default(),
+            sticky_write_fault: StickyWriteFault::default(),
             snapshots,
             next_database_number: AtomicU64::new(database_number.saturating_add(1)),
         };
@@ -207,7 +207,7 @@ impl KvStore for RocksKv {
     }
 
     fn write(&self, write_options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
-        self.inner.poison.check()?;
+        self.inner.sticky_write_fault.check()?;
         let database = self.inner.database();
         // Split the write into chunks only if it cannot fill the memtables. The chunks then reach the disk atomically,
         // because nothing is flushed before the next `sync`.
@@ -231,16 +231,16 @@ impl KvStore for RocksKv {
         database
             .has_incomplete_write
             .store(outcome.as_ref().is_err_and(|fault| !fault.is_corruption()), Ordering::Relaxed);
-        self.inner.poison.record_failure(outcome)
+        self.inner.sticky_write_fault.record_failure(outcome)
     }
 
     fn sync(&self) -> Result<(), StorageFault> {
-        self.inner.poison.check()?;
-        self.inner.poison.record_failure(self.inner.database().sync())
+        self.inner.sticky_write_fault.check()?;
+        self.inner.sticky_write_fault.record_failure(self.inner.database().sync())
     }
 
-    fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
-        self.inner.database().expire(table, expiry)
+    fn set_row_expiry(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
+        self.inner.database().set_row_expiry(table, expiry)
     }
 
     fn checkpoint(
@@ -261,10 +261,13 @@ impl KvStore for RocksKv {
     }
 
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault> {
-        Ok(Box::new(Restore::begin(Arc::clone(&self.inner), manifest)?))
+        Ok(Box::new(SnapshotRestore::begin(Arc::clone(&self.inner), manifest)?))
     }
 
-    fn create_detached_tables(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
+    fn create_detached_tables(
+        &self,
+        content: InitialTableContent<'_>,
+    ) -> Result<Box<dyn DetachedTables>, StorageFault> {
         Ok(Box::new(RocksDetachedTables::open(Arc::clone(&self.inner), content)?))
     }
 
@@ -272,7 +275,7 @@ impl KvStore for RocksKv {
         // Hold the read lock, so that a restore cannot replace the database during the check.
         let (database, root) = (self.inner.database(), &self.inner.directory);
         let pointer = format!("{}\n", database.path.file_name().unwrap_or_default().display());
-        let mut findings = root.verify();
+        let mut findings = root.verify_startup_files();
         findings.extend(directory::verify_file(&root.path().join(CURRENT_DATABASE_FILE), pointer.as_bytes()));
         findings
     }
@@ -307,7 +310,7 @@ impl KvStore for RocksKv {
         directory::disk_usage(self.inner.directory.path())
     }
 
-    fn table_bytes(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
+    fn disk_bytes_per_table(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
         let database = self.inner.database();
         let bytes = |table: Table| {
             let found =
@@ -326,7 +329,7 @@ impl KvOptions {
         Self {
             block_cache_bytes: memory_bytes
                 .map_or(default.block_cache_bytes, |bytes| (bytes / 16).clamp(128 << 20, 4 << 30)),
-            background_jobs: pairs.clamp(default.background_jobs, 8),
+            background_thread_count: pairs.clamp(default.background_thread_count, 8),
             write_bytes_per_second: default.write_bytes_per_second * i64::from((pairs / 2).clamp(1, 4)),
             ..default
         }
@@ -350,8 +353,8 @@ impl<'a> RocksChanges<'a> {
             database,
             column_families: families,
             batch: WriteBatch::with_capacity_bytes(capacity),
-            batch_bytes: 0,
-            chunk_bytes,
+            buffered_bytes: 0,
+            chunk_bytes_max: chunk_bytes,
             chunk_started_at: Instant::now(),
             has_multiple_chunks: false,
             written_bytes: 0,
@@ -363,27 +366,27 @@ impl<'a> RocksChanges<'a> {
 
     /// Reserves space for a row of `row_bytes` bytes. If the row does not fit into the current `WriteBatch`, that batch
     /// is written first, because growing it would copy its contents.
-    fn reserve(&mut self, row_bytes: usize) {
+    fn reserve_row_space(&mut self, row_bytes: usize) {
         let bytes = row_bytes + ROW_OVERHEAD_BYTES;
-        if self.batch_bytes > 0 && self.batch_bytes + bytes > self.chunk_bytes {
+        if self.buffered_bytes > 0 && self.buffered_bytes + bytes > self.chunk_bytes_max {
             if !std::mem::replace(&mut self.has_multiple_chunks, true) {
                 self.batch.put_cf(self.column_family(Table::Meta), INCOMPLETE_WRITE_KEY, []);
             }
-            self.write_chunk(self.chunk_bytes);
+            self.write_chunk(self.chunk_bytes_max);
             (self.pause_between_chunks)(WriteProgress {
                 chunk_duration: self.chunk_started_at.elapsed(),
                 written_bytes: self.written_bytes,
             });
             self.chunk_started_at = Instant::now();
         }
-        self.batch_bytes += bytes;
+        self.buffered_bytes += bytes;
         self.written_bytes += row_bytes;
     }
 
     /// Writes the buffered rows to RocksDB, and starts a new buffer with a capacity of `next_bytes`.
     fn write_chunk(&mut self, next_bytes: usize) {
         let batch = std::mem::replace(&mut self.batch, WriteBatch::with_capacity_bytes(next_bytes));
-        self.batch_bytes = 0;
+        self.buffered_bytes = 0;
         // Skip this chunk if an earlier chunk failed, because a partial write must not become durable.
         if self.write_result.is_ok() {
             self.write_result = self
@@ -409,12 +412,12 @@ impl<'a> RocksChanges<'a> {
 
 impl KvChanges for RocksChanges<'_> {
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]) {
-        self.reserve(key.len() + value.len());
+        self.reserve_row_space(key.len() + value.len());
         self.batch.put_cf(self.column_family(table), key, value);
     }
 
     fn delete(&mut self, table: Table, key: &[u8]) {
-        self.reserve(key.len());
+        self.reserve_row_space(key.len());
         self.batch.delete_cf(self.column_family(table), key);
     }
 }
@@ -458,7 +461,7 @@ impl RocksInner {
         let mut current = self.database.write();
         // If updating `CURRENT_LEDGER` fails, refuse all further writes, because it is unknown which database a restart
         // would open.
-        self.poison.record_failure(write_current_database_pointer(root, database_number))?;
+        self.sticky_write_fault.record_failure(write_current_database_pointer(root, database_number))?;
         let old_database = std::mem::replace(&mut *current, next);
         drop(current);
         let path = old_database.path.clone();
@@ -478,7 +481,7 @@ impl LedgerDatabase {
         // log is disabled. Unflushed writes are recovered from the Raft log.
         database.set_atomic_flush(true);
         database.set_db_write_buffer_size(options.write_buffers_total_bytes);
-        database.set_max_background_jobs(options.background_jobs);
+        database.set_max_background_jobs(options.background_thread_count);
         pacing::limit_writes(&mut database, &path, options.write_bytes_per_second);
         database.set_keep_log_file_num(4);
         database.set_max_log_file_size(8 << 20);
@@ -612,7 +615,7 @@ fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
         }
         // Disable compression for tables with ascending keys, so that compaction can move their files to lower levels
         // without rewriting them.
-        Table::Batches | Table::Tiles | Table::Heads | Table::Attestations | Table::Meta => {
+        Table::Batches | Table::MerkleTiles | Table::Heads | Table::Attestations | Table::Meta => {
             family.set_compression_type(DBCompressionType::None);
         }
     }
@@ -679,7 +682,7 @@ mod tests {
     fn reading_a_batch_does_not_fill_the_block_cache() -> Result<(), Box<dyn std::error::Error>> {
         let (path, row) = (tempfile::tempdir()?, vec![7; 1 << 20]);
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default())?;
-        for (table, cached_mib) in [(Table::Batches, 0), (Table::Tiles, 1)] {
+        for (table, cached_mib) in [(Table::Batches, 0), (Table::MerkleTiles, 1)] {
             kv.write(WriteOptions::default(), &|rows| rows.put(table, b"key", &row))?;
             kv.sync()?;
             assert_eq!(kv.get(table, b"key")?.as_deref(), Some(&row[..]));

@@ -4,7 +4,7 @@
 use super::{LogBatch, LogOp};
 use crate::StorageFault;
 
-const WORD_BYTES: usize = 8;
+const ENCODED_INDEX_BYTES: usize = 8;
 
 /// The half-open range of indices in a log: it holds exactly `begin..end`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl LogIndexRange {
     /// Returns the log's index range after `batch` is applied.
     ///
     /// # Errors
-    /// [`StorageFault::OutOfOrder`] for the first entry that does not follow the one before.
+    /// [`StorageFault::NonContiguousLogIndex`] for the first entry that does not follow the one before.
     pub fn after_batch(self, batch: &LogBatch) -> Result<Self, StorageFault> {
         batch.ops().iter().try_fold(self, Self::after_op)
     }
@@ -43,7 +43,7 @@ impl LogIndexRange {
     /// Returns the log's index range after `op` is applied.
     ///
     /// # Errors
-    /// [`StorageFault::OutOfOrder`] for an entry that does not follow the one before.
+    /// [`StorageFault::NonContiguousLogIndex`] for an entry that does not follow the one before.
     #[expect(clippy::missing_panics_doc, reason = "no operation breaks the invariants")]
     pub fn after_op(self, op: &LogOp) -> Result<Self, StorageFault> {
         let after = match op {
@@ -62,7 +62,7 @@ impl LogIndexRange {
         let is_contiguous = if empty { index >= self.begin } else { index == self.end };
         match index.checked_add(1).filter(|_| is_contiguous) {
             Some(end) => Ok(Self { begin: if empty { index } else { self.begin }, end }),
-            None => Err(StorageFault::OutOfOrder { index, first_index: self.begin, end_index: self.end }),
+            None => Err(StorageFault::NonContiguousLogIndex { index, first_index: self.begin, end_index: self.end }),
         }
     }
 
@@ -78,8 +78,8 @@ impl LogIndexRange {
     /// Encodes the index range as 16 bytes: `begin` and `end`, both big-endian.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
-        let mut bytes = [0; 2 * WORD_BYTES];
-        let (begin, end) = bytes.split_at_mut(WORD_BYTES);
+        let mut bytes = [0; 2 * ENCODED_INDEX_BYTES];
+        let (begin, end) = bytes.split_at_mut(ENCODED_INDEX_BYTES);
         begin.copy_from_slice(&self.begin.to_be_bytes());
         end.copy_from_slice(&self.end.to_be_bytes());
         bytes
@@ -88,10 +88,10 @@ impl LogIndexRange {
     /// Decodes the output of [`LogIndexRange::to_bytes`]; `None` for anything else.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (begin, rest) = bytes.split_first_chunk::<WORD_BYTES>()?;
+        let (begin, rest) = bytes.split_first_chunk::<ENCODED_INDEX_BYTES>()?;
         let extent = Self {
             begin: u64::from_be_bytes(*begin),
-            end: u64::from_be_bytes(<[u8; WORD_BYTES]>::try_from(rest).ok()?),
+            end: u64::from_be_bytes(<[u8; ENCODED_INDEX_BYTES]>::try_from(rest).ok()?),
         };
         (extent.begin <= extent.end).then_some(extent)
     }

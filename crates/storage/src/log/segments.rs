@@ -43,13 +43,13 @@ use seams::sync::Mutex;
 use tokio::sync::oneshot;
 
 use self::file::{ActiveSegment, SegmentHeader};
-use self::positions::{RecordPosition, RecordPositions};
+use self::positions::{RecordDiskPosition, RecordDiskPositions};
 use self::reclaimer::SegmentReclaimer;
 use super::{LogBatch, LogEngine, LogIndexRange, LogMetrics, LogOp, MetaKey};
 use crate::{
     ScrubItem, StorageFault,
     directory::{self, LockedDirectory},
-    fault::Poison,
+    fault::StickyWriteFault,
     record,
 };
 
@@ -90,16 +90,16 @@ pub struct SegmentLog {
 struct SegmentLogInner {
     directory: LockedDirectory,
     durable_log: Mutex<DurableLog>,
-    poison: Poison,
+    sticky_write_fault: StickyWriteFault,
 }
 
 /// The in-memory index and metadata of the log's contents, as of the last sync.
 #[derive(Debug, Default)]
 struct DurableLog {
     index_range: LogIndexRange,
-    meta: BTreeMap<MetaKey, Bytes>,
-    positions: RecordPositions,
-    segments: BTreeMap<u64, Segment>,
+    metadata_by_key: BTreeMap<MetaKey, Bytes>,
+    record_disk_positions: RecordDiskPositions,
+    segments_by_number: BTreeMap<u64, Segment>,
     metrics: LogMetrics,
 }
 
@@ -150,7 +150,7 @@ impl SegmentLog {
 
     /// Checks the small files that are read only when the log is opened. Describes each faulty file and its remedy.
     pub fn verify_startup_files(&self) -> Vec<String> {
-        self.inner.directory.verify()
+        self.inner.directory.verify_startup_files()
     }
 }
 
@@ -158,10 +158,10 @@ impl LogEngine for SegmentLog {
     fn append(&self, batch: LogBatch) -> BoxFuture<'static, Result<(), StorageFault>> {
         let (reply, outcome) = oneshot::channel();
         if let Some(queue) = &self.queue {
-            // If the writer thread has exited, the request is dropped and the future resolves to `Stopped`.
+            // If the writer thread has exited, the request is dropped and the future resolves to `EngineClosed`.
             drop(queue.send(WriteRequest { batch, reply }));
         }
-        outcome.map(|received| received.unwrap_or(Err(StorageFault::Stopped))).boxed()
+        outcome.map(|received| received.unwrap_or(Err(StorageFault::EngineClosed))).boxed()
     }
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, StorageFault> {
@@ -174,7 +174,7 @@ impl LogEngine for SegmentLog {
     }
 
     fn meta(&self, key: MetaKey) -> Result<Option<Bytes>, StorageFault> {
-        Ok(self.inner.lock_durable_log().meta.get(&key).cloned())
+        Ok(self.inner.lock_durable_log().metadata_by_key.get(&key).cloned())
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
@@ -222,7 +222,7 @@ impl SegmentLogInner {
 /// segment is deleted.
 struct RecordLocation {
     index: u64,
-    position: RecordPosition,
+    position: RecordDiskPosition,
     file: Arc<File>,
     path: PathBuf,
 }
@@ -233,7 +233,7 @@ impl RecordLocation {
         self.file
             .read_exact_at(&mut record_bytes, self.position.offset)
             .map_err(|error| StorageFault::from_io(error, "reading the log", &self.path))?;
-        record::unseal(self.index, &Bytes::from(record_bytes)).map_err(|corruption| {
+        record::verify_and_decode(self.index, &Bytes::from(record_bytes)).map_err(|corruption| {
             StorageFault::corruption(&self.path, format!("log entry {}", self.index), corruption.to_string())
         })
     }
@@ -245,9 +245,11 @@ impl DurableLog {
     fn locate_records(&self, range: Range<u64>, bytes_max: usize) -> Vec<RecordLocation> {
         let (mut locations, mut bytes) = (Vec::new(), 0_usize);
         for index in range.start.max(self.index_range.begin())..range.end.min(self.index_range.end()) {
-            let position = self.positions.get(index).expect("every entry of the extent has a position");
-            let segment =
-                self.segments.get(&position.segment_number).expect("a segment stays while an entry in it does");
+            let position = self.record_disk_positions.get(index).expect("every entry of the extent has a position");
+            let segment = self
+                .segments_by_number
+                .get(&position.segment_number)
+                .expect("a segment stays while an entry in it does");
             locations.push(RecordLocation {
                 index,
                 position,
@@ -275,16 +277,16 @@ impl DurableLog {
             match op {
                 LogOp::Put { index, .. } => {
                     let range = records.next().expect("every entry has a position");
-                    self.positions.put(*index, RecordPosition::new(segment, &range));
+                    self.record_disk_positions.put(*index, RecordDiskPosition::new(segment, &range));
                     let highest_index =
-                        &mut self.segments.get_mut(&segment).expect("the segment is open").highest_index;
+                        &mut self.segments_by_number.get_mut(&segment).expect("the segment is open").highest_index;
                     *highest_index = (*highest_index).max(Some(*index));
                 }
-                LogOp::TruncateFrom(index) => self.positions.truncate_from(*index),
-                LogOp::PurgeThrough(index) => self.positions.purge_through(*index),
+                LogOp::TruncateFrom(index) => self.record_disk_positions.truncate_from(*index),
+                LogOp::PurgeThrough(index) => self.record_disk_positions.purge_through(*index),
                 LogOp::PutMeta { key, value } => {
                     // Copy the value, because it is a slice that would keep a much larger buffer in memory.
-                    self.meta.insert(*key, Bytes::copy_from_slice(value));
+                    self.metadata_by_key.insert(*key, Bytes::copy_from_slice(value));
                 }
             }
         }
@@ -300,13 +302,13 @@ impl DurableLog {
             salt: header.salt,
             end_offset: end,
         };
-        self.segments.insert(header.number, segment);
+        self.segments_by_number.insert(header.number, segment);
         Ok(())
     }
 
     /// Records that the frames of a segment are durable up to this offset.
     fn extend_segment(&mut self, number: u64, end: usize) {
-        self.segments.get_mut(&number).expect("the segment is open").end_offset = end;
+        self.segments_by_number.get_mut(&number).expect("the segment is open").end_offset = end;
     }
 
     /// Builds the header of a new segment from the log's current state.
@@ -314,9 +316,9 @@ impl DurableLog {
         SegmentHeader {
             number,
             salt: RandomState::new().hash_one(number),
-            previous_segment_end: u64::try_from(previous_end).expect("a segment is shorter than 2^64 bytes"),
+            previous_segment_end_offset: u64::try_from(previous_end).expect("a segment is shorter than 2^64 bytes"),
             index_range: self.index_range.to_bytes(),
-            meta: self.meta.iter().map(|(key, value)| (key.code(), value.to_vec())).collect(),
+            log_metadata_pairs: self.metadata_by_key.iter().map(|(key, value)| (key.code(), value.to_vec())).collect(),
         }
     }
 }
@@ -325,7 +327,7 @@ impl SegmentWriter {
     fn open(path: &Path, identity: &[u8], options: LogOptions) -> Result<(Self, Arc<SegmentLogInner>), StorageFault> {
         let mut directory = LockedDirectory::open(path, FORMAT, identity)?;
         let segments_directory = path.join(SEGMENTS_DIRECTORY);
-        directory::create(&segments_directory)?;
+        directory::create_durably(&segments_directory)?;
         directory::remove_partial_files(&segments_directory)?;
         let (mut durable, last) =
             Priority::Reduced.run(|| recovery::recover(&segments_directory, directory.is_uninitialised()))?;
@@ -334,11 +336,14 @@ impl SegmentWriter {
         let active = ActiveSegment::create(&segments_directory, &header, options.segment_bytes, 0)?;
         durable.add_segment(&header, active.path(), active.end_offset())?;
         if let Some((last, end)) = last {
-            file::seal(&file::segment_path(&segments_directory, last), end)?;
+            file::truncate_finished_segment(&file::segment_path(&segments_directory, last), end)?;
         }
         directory.mark_initialised()?;
-        let inner =
-            Arc::new(SegmentLogInner { directory, durable_log: Mutex::new(durable), poison: Poison::default() });
+        let inner = Arc::new(SegmentLogInner {
+            directory,
+            durable_log: Mutex::new(durable),
+            sticky_write_fault: StickyWriteFault::default(),
+        });
         let reclaimer = SegmentReclaimer::start(Arc::clone(&inner))
             .map_err(|error| StorageFault::from_io(error, "starting the log's reclaimer thread", path))?;
         Ok((
@@ -364,7 +369,7 @@ impl SegmentWriter {
         };
         let mut accepted_requests = Vec::with_capacity(group.len());
         for WriteRequest { batch, reply } in group {
-            match self.log.poison.check().and_then(|()| extent.after_batch(&batch)) {
+            match self.log.sticky_write_fault.check().and_then(|()| extent.after_batch(&batch)) {
                 Ok(after) => {
                     extent = after;
                     metrics.record_batch(&batch);
@@ -374,7 +379,7 @@ impl SegmentWriter {
             }
         }
         let outcome = self.write(&accepted_requests, extent, metrics);
-        let outcome = self.log.poison.record_failure(outcome);
+        let outcome = self.log.sticky_write_fault.record_failure(outcome);
         let has_purge = accepted_requests
             .iter()
             .any(|(batch, _)| batch.ops().iter().any(|op| matches!(op, LogOp::PurgeThrough(_))));
@@ -403,13 +408,13 @@ impl SegmentWriter {
             let started_at = Instant::now();
             records = self.active_segment.append(length, ops())?;
             metrics.sync_count += 1;
-            metrics.write_times.record(started_at.elapsed());
+            metrics.write_durations.record(started_at.elapsed());
         }
         let mut durable_log = self.log.lock_durable_log();
         durable_log.apply(self.active_segment.number(), ops(), records);
         durable_log.extend_segment(self.active_segment.number(), self.active_segment.end_offset());
         durable_log.index_range = extent;
-        let indexed_range = durable_log.positions.range();
+        let indexed_range = durable_log.record_disk_positions.range();
         let indexed_range = (!indexed_range.is_empty()).then(|| (indexed_range.start, indexed_range.end - 1));
         assert_eq!(indexed_range, extent.bounds(), "exactly the entries of the log have positions");
         durable_log.metrics = metrics;
@@ -429,7 +434,7 @@ impl SegmentWriter {
         let next = ActiveSegment::create(&self.segments_directory, &header, self.options.segment_bytes, frame_bytes)?;
         self.log.lock_durable_log().add_segment(&header, next.path(), next.end_offset())?;
         let previous = std::mem::replace(&mut self.active_segment, next);
-        file::seal(previous.path(), previous.end_offset())
+        file::truncate_finished_segment(previous.path(), previous.end_offset())
     }
 
     /// Removes the segments whose entries are all purged, oldest first. Reads in progress can finish, because they hold
@@ -437,9 +442,11 @@ impl SegmentWriter {
     fn reclaim_purged_segments(&self) {
         let mut durable_log = self.log.lock_durable_log();
         let begin = durable_log.index_range.begin();
-        let first_needed =
-            durable_log.positions.get(begin).map_or(self.active_segment.number(), |position| position.segment_number);
-        while let Some(oldest) = durable_log.segments.first_entry() {
+        let first_needed = durable_log
+            .record_disk_positions
+            .get(begin)
+            .map_or(self.active_segment.number(), |position| position.segment_number);
+        while let Some(oldest) = durable_log.segments_by_number.first_entry() {
             if *oldest.key() == self.active_segment.number()
                 || oldest.get().highest_index.is_some_and(|highest_index| highest_index >= begin)
             {
@@ -456,7 +463,7 @@ impl SegmentWriter {
     /// Appends an empty frame to mark a clean shutdown. Errors are ignored, because every acknowledged batch is already
     /// durable.
     fn close(&mut self) {
-        if self.log.poison.check().is_ok() {
+        if self.log.sticky_write_fault.check().is_ok() {
             drop(self.append_empty_frame());
         }
     }
@@ -558,7 +565,7 @@ mod tests {
         let log = SegmentLog::open(root.path(), b"test", LogOptions::default()).unwrap();
         block_on(log.append(LogBatch::new().put(1, "kept"))).unwrap();
         let first = StorageFault::from_io(std::io::Error::other("device gone"), "appending to the log", root.path());
-        drop(log.inner.poison.record_failure::<()>(Err(first.clone())));
+        drop(log.inner.sticky_write_fault.record_failure::<()>(Err(first.clone())));
         for index in [2, 3] {
             let fault = block_on(log.append(LogBatch::new().put(index, "lost"))).unwrap_err();
             assert_eq!(fault.to_string(), first.to_string());

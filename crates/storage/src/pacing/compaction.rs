@@ -11,7 +11,7 @@ use seams::sync::Mutex;
 /// database is written, which is a small multiple of one table's write rate.
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// The compaction rate doubles each time the backlog grows by this number of sorted runs.
-const BACKLOG_RUNS_PER_RATE_DOUBLING: u64 = 2;
+const EXCESS_SORTED_RUNS_PER_RATE_DOUBLING: u64 = 2;
 /// The number of bytes that a compaction processes between pauses. This is about a millisecond of work.
 const BYTES_BETWEEN_PAUSES: usize = 32 << 10;
 
@@ -37,21 +37,21 @@ impl CompactionRateLimiter {
     }
 
     pub(crate) fn begin_compaction(&self) -> CompactionThrottle {
-        CompactionThrottle { rate_limiter: self.clone(), bytes_since_pause: 0, step_started_at: Instant::now() }
+        CompactionThrottle { rate_limiter: self.clone(), bytes_since_pause: 0, last_pause_ended_at: Instant::now() }
     }
 }
 
 fn compaction_bytes_per_second(ingested_bytes: usize, interval: Duration, surplus_runs: u64) -> u64 {
     let ingest = u128::try_from(ingested_bytes).unwrap_or_default() * 1_000 / interval.as_millis().max(1);
     let base_rate = saturating::to_u64(ingest).max(BYTES_PER_SECOND_MIN);
-    base_rate.saturating_mul(1 << (surplus_runs / BACKLOG_RUNS_PER_RATE_DOUBLING).min(32))
+    base_rate.saturating_mul(1 << (surplus_runs / EXCESS_SORTED_RUNS_PER_RATE_DOUBLING).min(32))
 }
 
 /// Throttles one running compaction to the database's compaction rate limit.
 pub(crate) struct CompactionThrottle {
     rate_limiter: CompactionRateLimiter,
     bytes_since_pause: usize,
-    step_started_at: Instant,
+    last_pause_ended_at: Instant,
 }
 
 impl CompactionThrottle {
@@ -64,8 +64,8 @@ impl CompactionThrottle {
         let bytes = u64::try_from(std::mem::take(&mut self.bytes_since_pause)).unwrap_or_default();
         let rate = self.rate_limiter.0.lock().bytes_per_second;
         let duration = Duration::from_micros(rate.map_or(0, |rate| bytes * 1_000_000 / rate));
-        std::thread::sleep(duration.saturating_sub(self.step_started_at.elapsed()));
-        self.step_started_at = Instant::now();
+        std::thread::sleep(duration.saturating_sub(self.last_pause_ended_at.elapsed()));
+        self.last_pause_ended_at = Instant::now();
     }
 }
 

@@ -27,12 +27,12 @@ const TRUNCATION_STEP_BYTES: u64 = 1 << 20;
 const TRUNCATION_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of truncation steps within which all deleted files should be freed. If there is more to free, each step
 /// truncates more bytes.
-const STEPS_TO_CLEAR_BACKLOG: u64 = 1_024;
+const TRUNCATIONS_TO_CLEAR_BACKLOG: u64 = 1_024;
 
 /// The device and the inode of a file.
 type FileId = (u64, u64);
 
-static HELD_FILES: Mutex<HeldFiles> = Mutex::new(HeldFiles::new());
+static FILES_HELD_OPEN: Mutex<FilesHeldOpen> = Mutex::new(FilesHeldOpen::new());
 
 /// A guard that makes deleted files under a directory release their space gradually. Dropping the guard frees the
 /// remaining space at once.
@@ -41,11 +41,11 @@ pub(crate) struct PacedDeletion(PathBuf);
 
 impl PacedDeletion {
     pub(crate) fn for_directory(directory: &Path) -> Self {
-        static THREAD: Once = Once::new();
+        static DELETION_THREAD_INIT: Once = Once::new();
         if rustix::fs::statfs(directory).is_ok_and(|found| SUPPORTED_FILE_SYSTEMS.contains(&found.f_type)) {
-            lock_held_files().directories.push(directory.to_owned());
+            lock_files_held_open().directories.push(directory.to_owned());
             // If the thread cannot start, no file is held open, so deletion is simply not paced.
-            THREAD
+            DELETION_THREAD_INIT
                 .call_once(|| drop(thread::Builder::new().name("paced-deletion".to_owned()).spawn(run_deletion_loop)));
         }
         Self(directory.to_owned())
@@ -54,40 +54,40 @@ impl PacedDeletion {
 
 impl Drop for PacedDeletion {
     fn drop(&mut self) {
-        let mut files = lock_held_files();
+        let mut files = lock_files_held_open();
         files.directories.retain(|directory| *directory != self.0);
         files.files_by_id.retain(|_, file| file.directory != self.0);
     }
 }
 
-fn lock_held_files() -> MutexGuard<'static, HeldFiles> {
-    HELD_FILES.lock()
+fn lock_files_held_open() -> MutexGuard<'static, FilesHeldOpen> {
+    FILES_HELD_OPEN.lock()
 }
 
 fn run_deletion_loop() {
     loop {
-        Stage::Compaction.measure(|| lock_held_files().scan(super::has_free_space));
+        Stage::Compaction.measure(|| lock_files_held_open().scan(super::has_free_space));
         let next_scan = Instant::now() + SCAN_INTERVAL;
-        while Instant::now() < next_scan && Stage::Compaction.measure(|| lock_held_files().truncate_one_step()) {
+        while Instant::now() < next_scan && Stage::Compaction.measure(|| lock_files_held_open().truncate_one_step()) {
             sleep(TRUNCATION_INTERVAL);
         }
         sleep(next_scan.saturating_duration_since(Instant::now()));
     }
 }
 
-struct HeldFiles {
+struct FilesHeldOpen {
     directories: Vec<PathBuf>,
-    files_by_id: BTreeMap<FileId, HeldFile>,
+    files_by_id: BTreeMap<FileId, FileHeldOpen>,
 }
 
-struct HeldFile {
+struct FileHeldOpen {
     file: File,
     directory: PathBuf,
     /// The number of bytes left to free. `None` until the file is deleted and has no other open handles.
     bytes_to_free: Option<u64>,
 }
 
-impl HeldFiles {
+impl FilesHeldOpen {
     const fn new() -> Self {
         Self { directories: Vec::new(), files_by_id: BTreeMap::new() }
     }
@@ -113,7 +113,7 @@ impl HeldFiles {
         }
         // Count the open handles only after confirming that the files are unlinked. An unlinked file cannot be opened
         // again, so the counts cannot grow afterwards.
-        let handles = count_handles().unwrap_or_default();
+        let handles = count_deleted_file_handles().unwrap_or_default();
         for (id, bytes) in deleted_files {
             match handles.get(&id) {
                 Some(1) if bytes > TRUNCATION_STEP_BYTES => {
@@ -149,7 +149,7 @@ impl HeldFiles {
                 let opened_file_metadata = file.metadata()?;
                 self.files_by_id.insert(
                     (opened_file_metadata.dev(), opened_file_metadata.ino()),
-                    HeldFile { file, directory: root.to_owned(), bytes_to_free: None },
+                    FileHeldOpen { file, directory: root.to_owned(), bytes_to_free: None },
                 );
             }
         }
@@ -159,7 +159,7 @@ impl HeldFiles {
     /// Truncates deleted files by one step. Returns `false` if there was nothing to free.
     fn truncate_one_step(&mut self) -> bool {
         let backlog: u64 = self.files_by_id.values().filter_map(|held| held.bytes_to_free).sum();
-        let mut step = TRUNCATION_STEP_BYTES * backlog.div_ceil(STEPS_TO_CLEAR_BACKLOG * TRUNCATION_STEP_BYTES);
+        let mut step = TRUNCATION_STEP_BYTES * backlog.div_ceil(TRUNCATIONS_TO_CLEAR_BACKLOG * TRUNCATION_STEP_BYTES);
         self.files_by_id.retain(|_, held| {
             let Some(bytes) = held.bytes_to_free.as_mut().filter(|_| step > 0) else { return true };
             let _activity = Stage::Compaction.activity("deleting obsolete files");
@@ -173,7 +173,7 @@ impl HeldFiles {
 }
 
 /// The number of handles that this process has to each deleted file.
-fn count_handles() -> io::Result<BTreeMap<FileId, usize>> {
+fn count_deleted_file_handles() -> io::Result<BTreeMap<FileId, usize>> {
     let mut counts = BTreeMap::new();
     for entry in fs::read_dir("/proc/self/fd")? {
         match fs::metadata(entry?.path()) {
@@ -189,18 +189,18 @@ fn count_handles() -> io::Result<BTreeMap<FileId, usize>> {
 mod tests {
     use super::*;
 
-    /// Creates a sparse test file that takes `steps` truncation steps to free. Returns the `HeldFiles` that hold the
-    /// file open, and the file's path.
-    fn hold_sparse_file(root: &Path, steps: u64) -> io::Result<(HeldFiles, PathBuf)> {
+    /// Creates a sparse test file that takes `steps` truncation steps to free. Returns the `FilesHeldOpen` that hold
+    /// the file open, and the file's path.
+    fn hold_sparse_file(root: &Path, steps: u64) -> io::Result<(FilesHeldOpen, PathBuf)> {
         let path = root.join("tables/nested/1.sst");
         fs::create_dir_all(root.join("tables/nested"))?;
         File::create(&path)?.set_len(steps * TRUNCATION_STEP_BYTES)?;
-        let mut files = HeldFiles { directories: vec![root.join("tables")], ..HeldFiles::new() };
+        let mut files = FilesHeldOpen { directories: vec![root.join("tables")], ..FilesHeldOpen::new() };
         files.scan(|_| true);
         Ok((files, path))
     }
 
-    fn count_truncation_steps(files: &mut HeldFiles) -> usize {
+    fn count_truncation_steps(files: &mut FilesHeldOpen) -> usize {
         files.scan(|_| true);
         (0..).take_while(|_| files.truncate_one_step()).count()
     }
@@ -224,13 +224,13 @@ mod tests {
     #[test]
     fn a_backlog_enlarges_the_steps_and_a_full_disk_disables_pacing() -> io::Result<()> {
         let root = tempfile::tempdir()?;
-        let (mut files, path) = hold_sparse_file(root.path(), 8 * STEPS_TO_CLEAR_BACKLOG)?;
+        let (mut files, path) = hold_sparse_file(root.path(), 8 * TRUNCATIONS_TO_CLEAR_BACKLOG)?;
         fs::remove_file(path)?;
         files.scan(|_| true);
         assert!(files.truncate_one_step());
         assert_eq!(
             files.files_by_id.values().find_map(|held| held.bytes_to_free),
-            Some(8 * (STEPS_TO_CLEAR_BACKLOG - 1) * TRUNCATION_STEP_BYTES)
+            Some(8 * (TRUNCATIONS_TO_CLEAR_BACKLOG - 1) * TRUNCATION_STEP_BYTES)
         );
         files.scan(|_| false);
         assert!(files.files_by_id.is_empty());

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::executor::block_on;
 use storage::{
-    DataKind, FileEntry, KvOptions, KvStore, KvVolume, LogBatch, LogEngine, LogOptions, Manifest, MetaKey, RocksVolume,
-    ScrubItem, SegmentLog, SnapshotSource, StorageFault, Table, WriteOptions,
+    FileEntry, KvOptions, KvStore, KvVolume, LogBatch, LogEngine, LogOptions, Manifest, MetaKey, RocksVolume,
+    ScrubItem, SegmentLog, SnapshotSource, StorageFault, StoredDataKind, Table, WriteOptions,
 };
 
 fn volume(root: &Path, name: &str) -> RocksVolume {
     let (path, record) = (root.join(name), root.join(format!("{name}.record")));
-    RocksVolume { path, record_path: record, identity: b"node 1".to_vec(), options: KvOptions::default() }
+    RocksVolume { path, metadata_file_path: record, identity: b"node 1".to_vec(), options: KvOptions::default() }
 }
 
 fn put_and_sync(kv: &dyn KvStore, value: &str) {
@@ -56,7 +56,7 @@ fn flip_bit(path: &Path, offset: u64) {
     file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
 }
 
-fn corrupt_kinds(items: Vec<ScrubItem>) -> Vec<DataKind> {
+fn corrupt_kinds(items: Vec<ScrubItem>) -> Vec<StoredDataKind> {
     let verify = |item: ScrubItem| {
         let (kind, fault) = (item.kind, item.verify().err()?);
         assert!(fault.is_corruption(), "{fault}");
@@ -65,7 +65,7 @@ fn corrupt_kinds(items: Vec<ScrubItem>) -> Vec<DataKind> {
     items.into_iter().filter_map(verify).collect()
 }
 
-fn scrub(kv: &dyn KvStore) -> Vec<DataKind> {
+fn scrub(kv: &dyn KvStore) -> Vec<StoredDataKind> {
     corrupt_kinds(kv.scrub_items().unwrap())
 }
 
@@ -98,12 +98,12 @@ fn scrubbing_finds_a_flipped_bit_anywhere_in_a_table_file() {
         let table = find_file(&root.path().join("a/ledger-1"), ".sst");
         for offset in (0..table.metadata().unwrap().len()).step_by(13) {
             flip_bit(&table, offset);
-            assert_eq!(scrub(&*kv), [DataKind::Tables], "byte {offset}");
+            assert_eq!(scrub(&*kv), [StoredDataKind::Tables], "byte {offset}");
             flip_bit(&table, offset);
         }
         assert_eq!(scrub(&*kv), []);
         fs::remove_file(&table).unwrap();
-        assert_eq!(scrub(&*kv), [DataKind::Tables], "a missing file");
+        assert_eq!(scrub(&*kv), [StoredDataKind::Tables], "a missing file");
     }
 }
 
@@ -114,7 +114,7 @@ fn a_snapshot_of_a_corrupt_store_is_rejected_even_if_its_manifest_hashes_match()
         let kv = create_store(&volume(root.path(), "a"), is_legacy);
         assert_eq!(scrub(&*kv), []);
         flip_bit(&find_file(&root.path().join("a/ledger-1"), name), offset);
-        assert_eq!(scrub(&*kv), [DataKind::Tables], "{name}, older: {is_legacy}");
+        assert_eq!(scrub(&*kv), [StoredDataKind::Tables], "{name}, older: {is_legacy}");
         let snapshot = checkpoint(&*kv);
         assert!(is_marked_corrupt(&*snapshot) && is_marked_corrupt(&*checkpoint(&*kv)));
         // Imitate an older release, which hashes the files without verifying them.
@@ -130,7 +130,10 @@ fn a_snapshot_of_a_corrupt_store_is_rejected_even_if_its_manifest_hashes_match()
         for manifest in [snapshot.manifest().clone(), Manifest::new(Bytes::new(), rehashed.collect()).unwrap()] {
             let mut sink = receiver.begin_restore(manifest).unwrap();
             snapshot.copy_to(&mut *sink, 4_096).unwrap();
-            assert!(matches!(sink.prepare(), Err(StorageFault::SnapshotMismatch { .. })), "{name}, older: {is_legacy}");
+            assert!(
+                matches!(sink.prepare_to_finish(), Err(StorageFault::SnapshotMismatch { .. })),
+                "{name}, older: {is_legacy}"
+            );
         }
         put_and_sync(&*receiver, "still works");
         assert_eq!(scrub(&*receiver), []);
@@ -143,7 +146,7 @@ fn a_discarded_snapshot_makes_the_next_one_verify_every_file() {
     let kv = create_store(&volume(root.path(), "a"), false);
     let first = checkpoint(&*kv);
     flip_bit(&first.directory().unwrap().join("CURRENT"), 0);
-    assert_eq!(scrub(&*kv), [DataKind::Snapshot]);
+    assert_eq!(scrub(&*kv), [StoredDataKind::Snapshot]);
     assert!(first.is_discarded() && kv.newest_checkpoint().unwrap().is_none());
     let second = checkpoint(&*kv);
     assert!(!is_marked_corrupt(&*second) && scrub(&*kv).is_empty());
@@ -162,7 +165,7 @@ fn a_snapshot_with_a_missing_or_changed_manifest_is_dropped_and_reported() {
         offset.map_or_else(|| fs::remove_file(&manifest).unwrap(), |offset| flip_bit(&manifest, offset));
         let kv = volume.open().unwrap();
         assert!(kv.newest_checkpoint().unwrap().is_none());
-        assert_eq!([scrub(&*kv), scrub(&*kv)], [vec![DataKind::Snapshot], vec![]]);
+        assert_eq!([scrub(&*kv), scrub(&*kv)], [vec![StoredDataKind::Snapshot], vec![]]);
     }
 }
 
@@ -173,7 +176,7 @@ fn scrubbing_does_not_flush_and_ignores_files_that_were_replaced() {
     let listed = kv.scrub_items().unwrap();
     kv.write(WriteOptions::default(), &|changes| changes.put(Table::Heads, b"unsynced", b"row")).unwrap();
     assert_eq!(kv.scrub_items().unwrap().len(), listed.len());
-    kv.create_detached_tables(storage::DetachedContent::Empty).unwrap().install().unwrap();
+    kv.create_detached_tables(storage::InitialTableContent::Empty).unwrap().install_into_store().unwrap();
     assert_eq!(corrupt_kinds(listed), []);
 }
 
@@ -216,7 +219,7 @@ fn scrubbing_finds_flipped_bits_in_closed_and_active_log_segments() {
     for segment in ["1.segment", "2.segment"].map(|name| find_file(&root.path().join("segments"), name)) {
         for offset in [3, 30, 500_000, 1_048_576, 4_000_000] {
             flip_bit(&segment, offset);
-            assert_eq!(corrupt_kinds(log.scrub_items()), [DataKind::Log], "byte {offset}");
+            assert_eq!(corrupt_kinds(log.scrub_items()), [StoredDataKind::Log], "byte {offset}");
             flip_bit(&segment, offset);
         }
     }

@@ -97,7 +97,8 @@ fn corruption_in_an_open_log_is_reported_with_the_entry_and_the_file() {
     let first = segment_paths(root.path())[0].clone();
     let offset = fs::read(&first).unwrap().windows(100).position(|window| window == [7; 100]).unwrap();
     edit_file(&first, |content| content[offset + 50] ^= 1);
-    let StorageFault::Corruption { location, subject, .. } = log.read(1..4, usize::MAX).unwrap_err() else {
+    let StorageFault::Corruption { location, corrupt_item: subject, .. } = log.read(1..4, usize::MAX).unwrap_err()
+    else {
         panic!("expected a corruption fault")
     };
     assert_eq!((subject.as_str(), location), ("log entry 1", first));

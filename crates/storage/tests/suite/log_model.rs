@@ -70,7 +70,7 @@ fn build_batch(model: &LogModel, choices: &[(u8, u64)]) -> LogBatch {
 }
 
 fn is_out_of_order(fault: StorageFault) -> bool {
-    matches!(fault, StorageFault::OutOfOrder { .. })
+    matches!(fault, StorageFault::NonContiguousLogIndex { .. })
 }
 
 proptest! {

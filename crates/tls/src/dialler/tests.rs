@@ -16,7 +16,7 @@ const OLD_IP: &str = "127.0.0.1";
 const NEW_IP: &str = "127.0.0.2";
 
 struct MockHost {
-    name: Arc<HostName>,
+    name: Arc<HostResolver>,
     lookup_results: mpsc::Sender<Vec<SocketAddr>>,
     lookup_count: Arc<AtomicUsize>,
     port: u16,
@@ -35,7 +35,7 @@ impl MockHost {
         let port = old.local_addr().unwrap().port();
         let new = TcpListener::bind((NEW_IP, port)).await.unwrap();
         Self {
-            name: HostName::get_or_insert_with(host, Box::new(lookup)),
+            name: HostResolver::get_or_insert_with(host, Box::new(lookup)),
             lookup_results: results,
             lookup_count: lookups,
             port,
@@ -59,7 +59,7 @@ impl MockHost {
     }
 
     fn candidate_order(&self) -> Vec<String> {
-        self.name.candidates(self.port).iter().map(|address| address.ip().to_string()).collect()
+        self.name.addresses_in_dial_order(self.port).iter().map(|address| address.ip().to_string()).collect()
     }
 }
 

@@ -98,7 +98,7 @@ async fn both_sides_learn_the_others_role() {
         (Identity::calling(ca.issue(Role::Node(2), "node-2").files).unwrap(), Peer::WithRole(Role::Node(2))),
     ];
     for (identity, expected) in callers {
-        let connector = Connector::to_nodes(identity);
+        let connector = Connector::for_node_connections(identity);
         let mut stream = connect(&connector, "localhost", address.port()).await.unwrap();
         assert_eq!(read_client_role(&mut stream).await, format!("{expected:?}"));
         assert_eq!(connector.server_role(), Some(Role::Node(3)));
@@ -112,7 +112,7 @@ async fn a_server_sees_the_same_subject_after_a_renewal() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let subject_of = async |identity: Identity| {
-        let connector = Connector::to_nodes(identity);
+        let connector = Connector::for_node_connections(identity);
         let calling = async {
             let mut stream = connect(&connector, "localhost", port).await.unwrap();
             stream.read_u8().await.unwrap()
@@ -152,14 +152,15 @@ async fn a_server_with_an_unexpected_role_is_refused() {
     let node = serve(server).await;
     let server = Identity::serving(ca.issue(Role::Validator, "validator").files, Role::Validator).unwrap();
     let validator = serve(server).await;
-    let node_3_connector = Connector::within_cluster(ca.anonymous_identity(), || tls::ExpectedServerRole::Node(3));
+    let node_3_connector =
+        Connector::for_intra_cluster_traffic(ca.anonymous_identity(), || tls::ExpectedServerRole::Node(3));
     let refused = refusal_message(connect(&node_3_connector, "127.0.0.1", node.port()).await);
     assert!(refused.contains("belongs to node 5, not to node 3"), "{refused}");
-    let client = Connector::to_nodes(ca.anonymous_identity());
+    let client = Connector::for_node_connections(ca.anonymous_identity());
     let refused = refusal_message(connect(&client, "127.0.0.1", validator.port()).await);
     assert!(refused.contains("belongs to a validator, not to a node"), "{refused}");
     // services outside the cluster have no role to check
-    let others = Connector::to_external_service(ca.anonymous_identity());
+    let others = Connector::for_external_service(ca.anonymous_identity());
     assert!(connect(&others, "127.0.0.1", validator.port()).await.is_ok());
 }
 
@@ -171,8 +172,8 @@ async fn a_client_certificate_cannot_be_used_by_a_server() {
     // even if a process skips the check of its own certificate, its clients refuse it
     let address = serve(Identity::calling(issued.files).unwrap()).await;
     for connector in [
-        Connector::to_nodes(ca.anonymous_identity()),
-        Connector::within_cluster(ca.anonymous_identity(), || tls::ExpectedServerRole::ClusterServer),
+        Connector::for_node_connections(ca.anonymous_identity()),
+        Connector::for_intra_cluster_traffic(ca.anonymous_identity(), || tls::ExpectedServerRole::AnyClusterServer),
     ] {
         let refused = refusal_message(connect(&connector, "127.0.0.1", address.port()).await);
         assert!(refused.contains("not accepted"), "{refused}");
@@ -184,9 +185,10 @@ async fn certificates_of_another_authority_are_refused_on_both_sides_with_advice
     let (ca, foreign) = (TestAuthority::new(), TestAuthority::new());
     let server = Identity::serving(ca.issue(Role::Node(1), "node-1").files, Role::Node(1)).unwrap();
     let address = serve(server).await;
-    let by_name = Connector::to_nodes(foreign.anonymous_identity());
-    let by_role = Connector::within_cluster(foreign.anonymous_identity(), || tls::ExpectedServerRole::Node(1));
-    let others = Connector::to_external_service(foreign.anonymous_identity());
+    let by_name = Connector::for_node_connections(foreign.anonymous_identity());
+    let by_role =
+        Connector::for_intra_cluster_traffic(foreign.anonymous_identity(), || tls::ExpectedServerRole::Node(1));
+    let others = Connector::for_external_service(foreign.anonymous_identity());
     for connector in [by_name, by_role, others] {
         let refused = refusal_message(connect(&connector, "127.0.0.1", address.port()).await);
         assert!(refused.contains("not issued by the CA in --tls-ca"), "{refused}");
@@ -201,7 +203,7 @@ async fn certificates_of_another_authority_are_refused_on_both_sides_with_advice
     let trusted_pem = fs::read_to_string(ca.authority.certificate_path()).unwrap();
     fs::write(&both, trusted_pem + &fs::read_to_string(foreign.authority.certificate_path()).unwrap()).unwrap();
     files.authority = both;
-    let connector = Connector::to_nodes(Identity::calling(files).unwrap());
+    let connector = Connector::for_node_connections(Identity::calling(files).unwrap());
     let refused = refusal_message(connect(&connector, "127.0.0.1", address.port()).await);
     assert!(refused.contains("the client certificate, which is from another CA"), "{refused}");
 }
@@ -225,7 +227,7 @@ async fn expired_certificates_are_refused_on_both_sides_with_advice() {
     let identity = Identity::serving(files, Role::Node(2)).unwrap();
     let expiring = serve(identity.clone()).await;
     let (expiring_client, anonymous_client) =
-        (Connector::to_nodes(identity), Connector::to_nodes(ca.anonymous_identity()));
+        (Connector::for_node_connections(identity), Connector::for_node_connections(ca.anonymous_identity()));
     let mut message = Vec::new();
     while message.len() < 2 {
         message.clear();
@@ -248,13 +250,14 @@ async fn host_names_are_checked_by_clients_but_not_within_the_cluster() {
         ca.authority.issue(Role::Node(1), &named, CERTIFICATE_VALIDITY, ca.directory.path(), "node-1").unwrap();
     // all of 127.0.0.0/8 is loopback
     let address = serve_at("127.0.0.2:0", Identity::serving(issued.files, Role::Node(1)).unwrap()).await;
-    for by_name in
-        [Connector::to_nodes(ca.anonymous_identity()), Connector::to_external_service(ca.anonymous_identity())]
-    {
+    for by_name in [
+        Connector::for_node_connections(ca.anonymous_identity()),
+        Connector::for_external_service(ca.anonymous_identity()),
+    ] {
         let refused = refusal_message(connect(&by_name, "127.0.0.2", address.port()).await);
         assert!(refused.contains("does not contain the name 127.0.0.2"), "{refused}");
     }
-    let by_role = Connector::within_cluster(ca.anonymous_identity(), || tls::ExpectedServerRole::Node(1));
+    let by_role = Connector::for_intra_cluster_traffic(ca.anonymous_identity(), || tls::ExpectedServerRole::Node(1));
     assert!(connect(&by_role, "127.0.0.2", address.port()).await.is_ok());
 }
 
@@ -268,7 +271,8 @@ async fn connecting_to_a_plaintext_server_reports_that_it_does_not_use_tls() {
         stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
         drop(stream.read_u8().await);
     });
-    let refused = refusal_message(connect(&Connector::to_nodes(ca.anonymous_identity()), "127.0.0.1", port).await);
+    let refused =
+        refusal_message(connect(&Connector::for_node_connections(ca.anonymous_identity()), "127.0.0.1", port).await);
     assert!(refused.contains("does not speak TLS"), "{refused}");
 }
 
@@ -368,7 +372,7 @@ async fn new_connections_use_reloaded_certificates_unless_they_are_invalid() {
     let identity = Identity::serving(mounted.files(), Role::Node(1)).unwrap();
     let port = serve(identity.clone()).await.port();
     tokio::spawn(identity.clone().keep_fresh());
-    let connector = Connector::to_nodes(ca.anonymous_identity());
+    let connector = Connector::for_node_connections(ca.anonymous_identity());
     let first = server_certificate(&connector, port).await;
     let mut open = connect(&connector, "127.0.0.1", port).await.unwrap();
     read_client_role(&mut open).await;

@@ -28,7 +28,7 @@ pub enum EngineError {
     InsufficientFunds(String),
     /// The SDK did not send the transaction, because it could not be funded, built or signed, or the contention
     /// strategy refused it.
-    NotSent(Box<Unsettled>),
+    TransactionNotSent(Box<Unsettled>),
     /// The desk does not hold the party's key.
     NoKey(String),
     /// The party has already used the reference for a different payment or trade.
@@ -55,15 +55,15 @@ impl EngineError {
             Self::Rejected(rejection) => rejection.code(),
             Self::ValidityTooLong(_) => Rejection::ValidityTooLong { latest: LogTime::ZERO }.code(),
             Self::InsufficientFunds(_) => codes::INSUFFICIENT_FUNDS,
-            Self::NotSent(reason) => reason.code(),
-            Self::NoKey(_) => codes::NO_KEY,
-            Self::ReferenceTaken(_) => codes::REFERENCE_TAKEN,
-            Self::NotProposed(_) => codes::NOT_PROPOSED,
+            Self::TransactionNotSent(reason) => reason.code(),
+            Self::NoKey(_) => codes::NO_SIGNING_KEY,
+            Self::ReferenceTaken(_) => codes::REFERENCE_ALREADY_USED,
+            Self::NotProposed(_) => codes::TERMS_NOT_PROPOSED,
             Self::NameTaken(_) => codes::NAME_TAKEN,
             Self::ProposalEnded(_) => codes::PROPOSAL_ENDED,
             Self::InstructionEnded(_) => codes::INSTRUCTION_ENDED,
-            Self::FileUnreadable(_) => codes::FILE_UNREADABLE,
-            Self::TradeMismatch(_) => codes::TRADE_MISMATCH,
+            Self::FileUnreadable(_) => codes::TRADE_FILE_UNREADABLE,
+            Self::TradeMismatch(_) => codes::TRADE_TERMS_MISMATCH,
         }
     }
 
@@ -77,7 +77,7 @@ impl EngineError {
         let text = match self {
             Self::Problem(problem) => problem.message.clone(),
             Self::Rejected(rejection) => rejection.to_string(),
-            Self::NotSent(reason) => reason.to_string(),
+            Self::TransactionNotSent(reason) => reason.to_string(),
             Self::InsufficientFunds(detail)
             | Self::ValidityTooLong(detail)
             | Self::NoKey(detail)
@@ -107,10 +107,10 @@ impl EngineError {
     /// same operation.
     pub(crate) fn is_conflict(&self) -> bool {
         match self {
-            Self::Rejected(rejection) => depends_on_state(rejection),
-            Self::NotSent(reason) => {
+            Self::Rejected(rejection) => depends_on_ledger_state(rejection),
+            Self::TransactionNotSent(reason) => {
                 matches!(**reason, Unsettled::Shortage(_) | Unsettled::Unfunded { .. } | Unsettled::NothingToFund)
-                    || matches!(&**reason, Unsettled::Build(BuildFault::Rejected(rule)) if depends_on_state(&rule.0))
+                    || matches!(&**reason, Unsettled::Build(BuildFault::Rejected(rule)) if depends_on_ledger_state(&rule.0))
             }
             Self::InsufficientFunds(_)
             | Self::ReferenceTaken(_)
@@ -124,7 +124,7 @@ impl EngineError {
     }
 }
 
-fn depends_on_state(rejection: &Rejection) -> bool {
+fn depends_on_ledger_state(rejection: &Rejection) -> bool {
     // Treat `ValidityTooLong` as state-dependent: it depends on log time, although it is the only such rule that is
     // checked before sequencing.
     matches!(rejection, Rejection::ValidityTooLong { .. })
@@ -169,9 +169,9 @@ impl From<Unsettled> for EngineError {
             Unsettled::Rejected(rejection) => rejection.into(),
             Unsettled::Refused(problem) => problem.into(),
             Unsettled::Unknown { .. } if is_injected(InjectedBug::UnknownOutcomeReportedAsNoEffect) => {
-                Self::NotSent(Box::new(reason))
+                Self::TransactionNotSent(Box::new(reason))
             }
-            Unsettled::Unknown { .. } | Unsettled::Stopped => outcome_unknown(reason).into(),
+            Unsettled::Unknown { .. } | Unsettled::Stopped => outcome_unknown_error(reason).into(),
             Unsettled::Shortage(Shortage::Insufficient { .. }) => Self::InsufficientFunds(reason.to_string()),
             Unsettled::Shortage(_)
             | Unsettled::Build(_)
@@ -179,7 +179,7 @@ impl From<Unsettled> for EngineError {
             | Unsettled::Unfunded { .. }
             | Unsettled::NothingToFund
             | Unsettled::Unsupported(_)
-            | Unsettled::TooManyOpen => Self::NotSent(Box::new(reason)),
+            | Unsettled::TooManyOpen => Self::TransactionNotSent(Box::new(reason)),
         }
     }
 }
@@ -208,7 +208,7 @@ pub enum DeskFault {
          may have been rolled back. To set the journal aside and rebuild it from the ledger, start once with \
          --new-journal"
     )]
-    OtherLedger {
+    LedgerHistoryMismatch {
         /// The last batch in the journal.
         batch: u64,
     },
@@ -236,7 +236,7 @@ pub enum DeskFault {
     LedgerUntrusted(String),
     /// The journal cannot be read or written.
     #[error("{}", .0.message)]
-    Journal(Problem),
+    JournalFailed(Problem),
 }
 
 impl DeskFault {
@@ -247,13 +247,13 @@ impl DeskFault {
 }
 
 /// Logs a failure of the desk's local storage, and returns the error response for it.
-pub fn disk_failed(component: &str, fault: impl Display) -> Problem {
+pub fn report_storage_failure(component: &str, fault: impl Display) -> Problem {
     tracing::error!(%fault, "{component} cannot be used");
     Problem::new(ProblemKind::StorageFailed, format!("the desk's {component} cannot be used: {fault}"))
 }
 
 /// Returns the error response for an instruction that may or may not have taken effect.
-pub fn outcome_unknown(reason: impl Display) -> Problem {
+pub fn outcome_unknown_error(reason: impl Display) -> Problem {
     Problem::new(
         ProblemKind::OutcomeUnknown,
         format!("{reason}. Send the same instruction again: it takes effect at most once"),

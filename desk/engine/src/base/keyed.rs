@@ -6,10 +6,10 @@ use std::sync::{Arc, MutexGuard};
 
 use seams::sync::Mutex;
 
-type CountedEntries<T> = HashMap<[u8; 32], (Arc<T>, usize)>;
+type RefCountedEntries<T> = HashMap<[u8; 32], (Arc<T>, usize)>;
 
 #[derive(Debug, Default)]
-pub(crate) struct RefCountedMap<T>(Mutex<CountedEntries<T>>);
+pub(crate) struct RefCountedMap<T>(Mutex<RefCountedEntries<T>>);
 
 /// A handle that keeps an entry of a [`RefCountedMap`] alive.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl<T> RefCountedMap<T> {
         self.lock_entries().get(key).map(|(value, _)| Arc::clone(value))
     }
 
-    fn lock_entries(&self) -> MutexGuard<'_, CountedEntries<T>> {
+    fn lock_entries(&self) -> MutexGuard<'_, RefCountedEntries<T>> {
         self.0.lock()
     }
 }

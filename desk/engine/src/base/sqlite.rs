@@ -34,9 +34,9 @@ pub(crate) struct Schema {
 }
 
 impl Schema {
-    /// Upgrades a database from version `format` to the newest version. Must be called inside a transaction.
-    pub(crate) fn migrate(&self, connection: &Connection, format: usize) -> Result<()> {
-        let (steps, newest) = (self.migrations[format..].concat(), self.migrations.len());
+    /// Upgrades a database from version `from_version` to the newest version. Must be called inside a transaction.
+    pub(crate) fn migrate(&self, connection: &Connection, from_version: usize) -> Result<()> {
+        let (steps, newest) = (self.migrations[from_version..].concat(), self.migrations.len());
         connection.execute_batch(&format!("{steps} PRAGMA user_version = {newest};"))
     }
 }

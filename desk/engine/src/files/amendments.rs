@@ -18,7 +18,7 @@ pub(super) const SCHEMA_SQL: &str = "
 
 /// The optional fields of a trade file row: common reference, settlement dates and priority.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
-pub(super) struct RowOptions {
+pub(super) struct OptionalRowFields {
     common_reference: Option<SettlementReference>,
     date: Option<SettlementDate>,
     last_settlement_date: Option<SettlementDate>,
@@ -28,15 +28,15 @@ pub(super) struct RowOptions {
 /// The optional fields of all rows that share a reference, merged separately for original rows and amendments. The last
 /// amendment inherits its omitted fields from them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct MergedRowOptions {
+pub(super) struct MergedOptionalFields {
     /// The fields of the rows that are not amendments, or `None` if there are no such rows.
-    pub(super) from_original_rows: Option<RowOptions>,
-    pub(super) from_amendments: RowOptions,
+    pub(super) from_original_rows: Option<OptionalRowFields>,
+    pub(super) from_amendments: OptionalRowFields,
 }
 
-impl RowOptions {
+impl OptionalRowFields {
     pub(super) fn from_terms(terms: FileLineTerms) -> Self {
-        let FileLineTerms { common_reference, date, last_day, priority, .. } = terms;
+        let FileLineTerms { common_reference, date, last_settlement_date: last_day, priority, .. } = terms;
         Self { common_reference, date, last_settlement_date: last_day, priority }
     }
 
@@ -44,7 +44,7 @@ impl RowOptions {
     pub(super) fn fill_missing(&self, terms: FileLineTerms) -> FileLineTerms {
         let Self { common_reference, date, last_settlement_date: last_day, priority } =
             Self::from_terms(terms.clone()).with_fallback(self.clone());
-        FileLineTerms { common_reference, date, last_day, priority, ..terms }
+        FileLineTerms { common_reference, date, last_settlement_date: last_day, priority, ..terms }
     }
 
     fn with_fallback(self, earlier: Self) -> Self {
@@ -59,9 +59,14 @@ impl RowOptions {
 
 impl FileIndex {
     /// Merges a line's optional fields into the index. Lines must be recorded in file order.
-    pub(super) fn record_options(&self, line: &PlannedLine, options: &RowOptions) -> rusqlite::Result<()> {
+    pub(super) fn record_optional_fields(
+        &self,
+        line: &PlannedLine,
+        options: &OptionalRowFields,
+    ) -> rusqlite::Result<()> {
         let is_amendment = line.queued_terms.is_amendment;
-        let merged_fields = options.clone().with_fallback(self.load_options(line, is_amendment)?.unwrap_or_default());
+        let merged_fields =
+            options.clone().with_fallback(self.load_optional_fields(line, is_amendment)?.unwrap_or_default());
         for (name, party) in line.affected_references() {
             let row = params![
                 name,
@@ -74,14 +79,18 @@ impl FileIndex {
         Ok(())
     }
 
-    pub(super) fn merged_options(&self, line: &PlannedLine) -> rusqlite::Result<MergedRowOptions> {
-        Ok(MergedRowOptions {
-            from_original_rows: self.load_options(line, false)?,
-            from_amendments: self.load_options(line, true)?.unwrap_or_default(),
+    pub(super) fn merged_optional_fields(&self, line: &PlannedLine) -> rusqlite::Result<MergedOptionalFields> {
+        Ok(MergedOptionalFields {
+            from_original_rows: self.load_optional_fields(line, false)?,
+            from_amendments: self.load_optional_fields(line, true)?.unwrap_or_default(),
         })
     }
 
-    fn load_options(&self, line: &PlannedLine, is_amendment: bool) -> rusqlite::Result<Option<RowOptions>> {
+    fn load_optional_fields(
+        &self,
+        line: &PlannedLine,
+        is_amendment: bool,
+    ) -> rusqlite::Result<Option<OptionalRowFields>> {
         let mut query =
             self.0.prepare_cached("SELECT options FROM options WHERE name = ? AND party = ? AND is_amendment = ?")?;
         for (name, party) in line.affected_references() {
@@ -89,7 +98,7 @@ impl FileIndex {
             if let Some(bytes) = query.query_row(key, |row| row.get::<_, Vec<u8>>(0)).optional()? {
                 let conversion_error =
                     |fault: std::io::Error| rusqlite::Error::FromSqlConversionFailure(0, Type::Blob, fault.into());
-                return RowOptions::try_from_slice(&bytes).map(Some).map_err(conversion_error);
+                return OptionalRowFields::try_from_slice(&bytes).map(Some).map_err(conversion_error);
             }
         }
         Ok(None)

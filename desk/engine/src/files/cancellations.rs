@@ -7,7 +7,9 @@ use client::plain_text;
 use ledger::{Leg, Party};
 use proto::Problem;
 use rusqlite::params;
-use trades::{CancellationTarget, FileLine, IsoMessageDetails, LineOperation, NameRole, TextAmount, is_currency_code};
+use trades::{
+    CancellationTarget, FileLine, IdentifierRole, IsoMessageDetails, LineOperation, TextAmount, is_currency_code,
+};
 
 use super::immediate::line_state::LineIdentity;
 use super::lines::FileSession;
@@ -20,20 +22,24 @@ pub(super) const SCHEMA_SQL: &str = "
     ) WITHOUT ROWID;";
 
 /// An instruction in the file that is being processed, with its names and amounts still unresolved.
-struct FileMessage {
+struct UnresolvedInstruction {
     party: String,
     account: Option<String>,
     counterparty: String,
-    amounts: [Option<TextAmount>; 2],
+    delivered_and_received_amounts: [Option<TextAmount>; 2],
 }
 
 impl FileIndex {
     pub(super) fn record_message(&self, line: &FileLine) -> rusqlite::Result<()> {
         let (Some(keys), Ok(order)) = (&line.iso_details, &line.operation) else { return Ok(()) };
         let (party, counterparty, amounts) = match order {
-            LineOperation::Instruction(it) => (&it.party, it.counterparty.as_ref(), [it.deliver.as_ref(), None]),
-            LineOperation::Trade(it) => (&it.party, Some(&it.counterparty), [Some(&it.deliver), Some(&it.receive)]),
-            LineOperation::ReceiveFreeOfPayment { party, counterparty, receive } => {
+            LineOperation::Instruction(it) => {
+                (&it.party, it.counterparty.as_ref(), [it.amount_to_deliver.as_ref(), None])
+            }
+            LineOperation::Trade(it) => {
+                (&it.party, Some(&it.counterparty), [Some(&it.amount_to_deliver), Some(&it.amount_to_receive)])
+            }
+            LineOperation::ReceiveFreeOfPayment { party, counterparty, amount_to_receive: receive } => {
                 (party, Some(counterparty), [None, Some(receive)])
             }
             LineOperation::Cancellation { .. } => return Ok(()),
@@ -43,7 +49,7 @@ impl FileIndex {
         self.execute("INSERT OR IGNORE INTO messages VALUES (?, ?, ?, ?, ?, ?)", row).map(drop)
     }
 
-    fn messages_with_instruction_id(&self, instruction: &str) -> rusqlite::Result<Vec<FileMessage>> {
+    fn messages_with_instruction_id(&self, instruction: &str) -> rusqlite::Result<Vec<UnresolvedInstruction>> {
         let amount = |text: Option<String>| {
             text?
                 .split_once(' ')
@@ -51,11 +57,11 @@ impl FileIndex {
         };
         let mut query = self.0.prepare_cached("SELECT * FROM messages WHERE instruction = ? LIMIT 1000")?;
         let rows = query.query_map([plain_text(instruction)], |row| {
-            Ok(FileMessage {
+            Ok(UnresolvedInstruction {
                 party: row.get(1)?,
                 account: row.get(2)?,
                 counterparty: row.get(3)?,
-                amounts: [row.get(4)?, row.get(5)?].map(amount),
+                delivered_and_received_amounts: [row.get(4)?, row.get(5)?].map(amount),
             })
         });
         rows?.collect()
@@ -73,16 +79,16 @@ impl FileSession {
     ) -> Result<Party, Problem> {
         let names = self.planner.names();
         if let Some(owner) = &stated.party {
-            return names.party("AcctOwnr", owner);
+            return names.resolve_party("AcctOwnr", owner);
         }
-        let mut accounts = keys.additional_names.iter().filter(|it| it.role == NameRole::Party);
+        let mut accounts = keys.additional_identifiers.iter().filter(|it| it.role == IdentifierRole::Party);
         if let Some(party) = accounts.find_map(|it| names.address_book().party(&it.name).ok()) {
             return Ok(party);
         }
         let mut in_file = self.messages_with_same_id(keys).await?;
         in_file.retain(|it| it.account.is_some() && it.account == keys.account);
         match (in_file.as_slice(), self.possible_senders.as_slice()) {
-            ([instruction], _) => names.party("AcctOwnr", &instruction.party),
+            ([instruction], _) => names.resolve_party("AcctOwnr", &instruction.party),
             (_, [sender]) => Ok(*sender),
             _ => Err(Problem::bad_request(
                 "AcctOwnr",
@@ -99,7 +105,9 @@ impl FileSession {
         keys: &IsoMessageDetails,
     ) -> Result<(), EngineError> {
         let (party, legs) = (name.party, self.instructed_legs(name, keys).await?);
-        keys.additional_names.iter().try_for_each(|further| self.check_additional_name(&legs, party, further))?;
+        keys.additional_identifiers
+            .iter()
+            .try_for_each(|further| self.check_name_matches_legs(&legs, party, further))?;
         let Some(stated) = keys.cancellation_target.as_deref().filter(|_| !legs.is_empty()) else { return Ok(()) };
         let differs = |field| {
             Err(Problem::bad_request(field, "differs from the instruction with this TxId: correct the request").into())
@@ -131,12 +139,12 @@ impl FileSession {
             .runner
             .instruction_service
             .file_change_processor()
-            .instruction_legs(name.party, name.own_reference().clone())
+            .instruction_legs(name.party, name.identifying_reference().clone())
             .await?
         {
             return Ok(legs);
         }
-        if let Some(own_message) = self.runner.matcher.line_settlements().own_settlement(name, false).await? {
+        if let Some(own_message) = self.runner.matcher.line_settlements().find_for_line(name, false).await? {
             return Ok(own_message.record.legs);
         }
         let (book, mut legs) = (self.planner.names().address_book(), Vec::new());
@@ -148,7 +156,9 @@ impl FileSession {
         if let Some(message) = own_message
             && let Ok(other) = book.party(&message.counterparty)
         {
-            for (amount, (payer, receiver)) in message.amounts.iter().zip([(name.party, other), (other, name.party)]) {
+            for (amount, (payer, receiver)) in
+                message.delivered_and_received_amounts.iter().zip([(name.party, other), (other, name.party)])
+            {
                 if let Some(amount) = amount {
                     legs.extend(self.planner.for_dry_run().resolve_leg(payer, receiver, amount).await);
                 }
@@ -157,7 +167,7 @@ impl FileSession {
         Ok(legs)
     }
 
-    async fn messages_with_same_id(&self, keys: &IsoMessageDetails) -> Result<Vec<FileMessage>, Problem> {
+    async fn messages_with_same_id(&self, keys: &IsoMessageDetails) -> Result<Vec<UnresolvedInstruction>, Problem> {
         let instruction = keys.instruction_id.clone();
         self.with_index(move |index| index.messages_with_instruction_id(&instruction)).await
     }

@@ -16,12 +16,12 @@ use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use trades::{FileLine, FileLines, FileReview, LineStatus, UnsettledReason};
+use trades::{FileLine, FileLines, LineStatus, ReviewedTradeFile, UnsettledReason};
 
-use super::amendments::RowOptions;
-use super::immediate::matching::Matcher;
+use super::amendments::OptionalRowFields;
+use super::immediate::matching::TradeMatcher;
 use super::immediate::stops::NotDueReason;
-use super::plan::{LinePlan, LineStage, Planner};
+use super::plan::{LineExecutionStage, LinePlan, LinePlanner};
 use super::planned::PlannedLine;
 use super::queued::{QueueMode, QueuePhase};
 use super::repeats::{FileIndex, FileProperties, line_references};
@@ -30,7 +30,7 @@ use super::spool::{Spool, SpoolReader, SpooledFile, spool_error};
 use crate::base::error::EngineError;
 use crate::base::keyed::RefCountedMap;
 use crate::history::journal::{Journal, JournalSearch, SettlementFilter};
-use crate::history::view::Presenter;
+use crate::history::view::SettlementPresenter;
 use crate::instructions::{InstructionService, SourceFile};
 use crate::model::caller::Caller;
 use crate::model::record::SettlementStatus;
@@ -60,13 +60,13 @@ pub(super) struct FileRequest {
 /// A reviewed file, whose lines can be read any number of times.
 #[derive(Debug)]
 pub(super) struct LineSource {
-    pub(super) review: FileReview,
+    pub(super) review: ReviewedTradeFile,
     pub(super) file: SpooledFile,
 }
 
 impl LineSource {
     fn lines(&self) -> Result<FileLines<SpoolReader>, Problem> {
-        self.review.read(self.file.reader()).map_err(spool_error)
+        self.review.read_lines(self.file.reader()).map_err(spool_error)
     }
 }
 
@@ -80,11 +80,11 @@ pub(super) struct FileSession {
     pub(super) queue_mode: QueueMode,
     pub(super) source_file: SourceFile,
     /// The planner for this file's lines. In a dry run, the planner has no side effects.
-    pub(super) planner: Planner,
+    pub(super) planner: LinePlanner,
     pub(super) started_at: LogTime,
     pub(super) properties: FileProperties,
     /// The queued instructions that this file has held or cancelled.
-    held_or_cancelled_instructions: seams::sync::Mutex<BTreeSet<u64>>,
+    held_or_cancelled_instruction_numbers: seams::sync::Mutex<BTreeSet<u64>>,
     index: Arc<seams::sync::Mutex<FileIndex>>,
 }
 
@@ -94,10 +94,10 @@ type StartedLine = Result<JoinHandle<(PlannedLine, LineReport)>, Problem>;
 #[derive(Debug)]
 pub(crate) struct LineRunner {
     spool: Arc<Spool>,
-    pub(super) planner: Planner,
-    pub(super) matcher: Matcher,
+    pub(super) planner: LinePlanner,
+    pub(super) matcher: TradeMatcher,
     pub(super) journal: Arc<Journal>,
-    pub(super) presenter: Arc<Presenter>,
+    pub(super) presenter: Arc<SettlementPresenter>,
     pub(super) settler: Arc<Settler>,
     pub(super) instruction_service: Arc<InstructionService>,
     pub(super) shutdown_token: CancellationToken,
@@ -107,8 +107,8 @@ pub(crate) struct LineRunner {
 impl LineRunner {
     pub(crate) fn new(
         spool: &Arc<Spool>,
-        planner: Planner,
-        matcher: Matcher,
+        planner: LinePlanner,
+        matcher: TradeMatcher,
         journal: &Arc<Journal>,
         settler: &Arc<Settler>,
         instruction_service: &Arc<InstructionService>,
@@ -142,7 +142,7 @@ impl LineRunner {
         let dry_run = dry_run && !is_injected(InjectedBug::DryRunSettles);
         let planner = if dry_run { self.planner.for_dry_run() } else { self.planner.clone() };
         let (queue_mode, source_file) = (
-            if queue { QueueMode::Requested } else { QueueMode::Immediate },
+            if queue { QueueMode::RequestedBySender } else { QueueMode::Immediate },
             SourceFile { id, needs_approval: false },
         );
         let mut session = FileSession {
@@ -155,14 +155,14 @@ impl LineRunner {
             planner,
             started_at,
             properties,
-            held_or_cancelled_instructions: seams::sync::Mutex::default(),
+            held_or_cancelled_instruction_numbers: seams::sync::Mutex::default(),
             index,
         };
         let needs_approval = self.instruction_service.has_approval_thresholds()
             && Box::pin(session.exceeds_approval_threshold(source.lines()?)).await?;
         if needs_approval {
             (session.queue_mode, session.source_file.needs_approval) =
-                (if queue { QueueMode::Requested } else { QueueMode::ForApproval }, true);
+                (if queue { QueueMode::RequestedBySender } else { QueueMode::ForApproval }, true);
         }
         let session = Arc::new(session);
         if properties.has_repeated_references || properties.has_messages {
@@ -172,7 +172,7 @@ impl LineRunner {
         let feeder_session = Arc::clone(&session);
         drop(seams::tasks::spawn(async move {
             let feed_lines = async {
-                Box::pin(feeder_session.queue_all(&source, &started)).await?;
+                Box::pin(feeder_session.apply_lines_to_queue(&source, &started)).await?;
                 feeder_session.start_lines(source.lines()?, &started).await
             };
             if let Err(problem) = feed_lines.await {
@@ -191,8 +191,8 @@ impl LineRunner {
 }
 
 impl FileSession {
-    pub(super) fn held_or_cancelled_instructions(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.held_or_cancelled_instructions.lock()
+    pub(super) fn held_or_cancelled_instruction_numbers(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.held_or_cancelled_instruction_numbers.lock()
     }
 
     pub(super) async fn with_index<T: Send + 'static>(
@@ -253,10 +253,10 @@ impl FileSession {
             }
             for (line, _) in read.into_iter().filter(|(_, is_shared)| *is_shared) {
                 let line = self.plan_line(line).await;
-                planned.push((self.row_options(&line), line));
+                planned.push((self.optional_row_fields(&line), line));
             }
-            let index_line = |index: &FileIndex, (options, line): (Option<RowOptions>, PlannedLine)| {
-                options.iter().try_for_each(|options| index.record_options(&line, options))?;
+            let index_line = |index: &FileIndex, (options, line): (Option<OptionalRowFields>, PlannedLine)| {
+                options.iter().try_for_each(|options| index.record_optional_fields(&line, options))?;
                 index.record_line(&line).and_then(|()| index.record_side(&line))
             };
             self.with_index(move |index| planned.into_iter().try_for_each(|line| index_line(index, line))).await?;
@@ -290,13 +290,14 @@ impl FileSession {
                     line.last_amendment_line = if has_amendments { index.last_amendment(line)? } else { None };
                 }
                 if line.last_amendment_line == Some(line.line_number) {
-                    line.merged_options = index.merged_options(line)?;
+                    line.merged_optional_fields = index.merged_optional_fields(line)?;
                 }
-                if let ([name], Some(_)) = (line.identities.as_slice(), &line.message) {
+                if let ([name], Some(_)) = (line.identities.as_slice(), &line.iso_message) {
                     line.counterpart = index.find_counterpart(name)?;
                 }
                 if line.plan.as_ref().is_ok_and(LinePlan::is_proposal) {
-                    line.response_line = index.response_line(line.reference.as_deref().unwrap_or_default())?;
+                    line.proposal_response_line =
+                        index.find_proposal_response_line(line.reference.as_deref().unwrap_or_default())?;
                 }
             }
             Ok(planned_lines)
@@ -313,7 +314,11 @@ impl FileSession {
 
     /// Applies a file's holds, cancellations, amendments and new instructions to the instruction queue, before any line
     /// is reported. Stops early if the report receiver is dropped.
-    async fn queue_all(&self, source: &LineSource, started: &mpsc::Sender<StartedLine>) -> Result<(), Problem> {
+    async fn apply_lines_to_queue(
+        &self,
+        source: &LineSource,
+        started: &mpsc::Sender<StartedLine>,
+    ) -> Result<(), Problem> {
         if self.queue_mode == QueueMode::Immediate || self.dry_run {
             return Ok(());
         }
@@ -338,7 +343,8 @@ impl FileSession {
         mut lines: FileLines<SpoolReader>,
         started: &mpsc::Sender<StartedLine>,
     ) -> Result<(), Problem> {
-        let (permits, mut stage) = (Arc::new(Semaphore::new(usize::from(LINES_IN_FLIGHT_MAX))), LineStage::Transfer);
+        let (permits, mut stage) =
+            (Arc::new(Semaphore::new(usize::from(LINES_IN_FLIGHT_MAX))), LineExecutionStage::Transfer);
         // For each shared reference, a token that is cancelled when the latest line with that reference finishes.
         let mut completions: BTreeMap<String, CancellationToken> = BTreeMap::new();
         loop {
@@ -390,10 +396,10 @@ impl FileSession {
         let (line, report) =
             started?.await.map_err(|join_error| Problem::new(ProblemKind::Internal, join_error.to_string()))?;
         let had_insufficient_funds = matches!(report.error, Some(EngineError::InsufficientFunds(_)))
-            || report.reason == Some(UnsettledReason::CounterpartyInsufficientFunds);
+            || report.unsettled_reason == Some(UnsettledReason::CounterpartyInsufficientFunds);
         // Do not retry a proposal if another line accepts, rejects or withdraws it, because the proposal may already
         // have been withdrawn.
-        Ok(if had_insufficient_funds && has_settled && line.response_line.is_none() {
+        Ok(if had_insufficient_funds && has_settled && line.proposal_response_line.is_none() {
             self.execute_and_report(&line).await
         } else {
             report

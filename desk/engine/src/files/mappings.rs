@@ -13,7 +13,7 @@ use trades::{FileMapping, NamedMapping};
 use utoipa::ToSchema;
 
 use crate::base::disk::DeskDisk;
-use crate::base::error::{EngineError, disk_failed};
+use crate::base::error::{EngineError, report_storage_failure};
 
 /// The reserved mapping name that disables all saved column mappings, including one that matches the file's header.
 pub(super) const NO_MAPPING: &str = "none";
@@ -73,7 +73,7 @@ impl SavedMapping {
             titles: value("titles"),
             columns: mapping
                 .settings
-                .columns
+                .meaning_by_heading
                 .iter()
                 .map(|(heading, it)| (heading.clone(), it.name().to_owned()))
                 .collect(),
@@ -110,7 +110,7 @@ impl SavedMapping {
         columns
             .and_then(|columns| options.map_columns(&columns))
             .map_err(|reason| Problem::bad_request("columns", reason))?;
-        if options.columns.len() < self.columns.len() {
+        if options.meaning_by_heading.len() < self.columns.len() {
             return Err(Problem::bad_request("columns", "lists the same heading twice with different spellings"));
         }
         Ok(NamedMapping {
@@ -125,14 +125,14 @@ impl SavedMapping {
 #[derive(Debug)]
 pub struct MappingStore {
     disk: Arc<dyn DeskDisk>,
-    file: PathBuf,
+    file_path: PathBuf,
     write_lock: Mutex<()>,
 }
 
 impl MappingStore {
     /// Creates a handle to the mappings file, which need not exist yet.
     pub fn new(disk: &Arc<dyn DeskDisk>, file: PathBuf) -> Arc<Self> {
-        Arc::new(Self { disk: Arc::clone(disk), file, write_lock: Mutex::default() })
+        Arc::new(Self { disk: Arc::clone(disk), file_path: file, write_lock: Mutex::default() })
     }
 
     /// Returns all saved mappings, sorted by name.
@@ -165,7 +165,7 @@ impl MappingStore {
         if text.len() > FILE_BYTES_MAX {
             return Err(Problem::bad_request("mapping", "all mappings together would exceed 1 MiB: remove some").into());
         }
-        self.disk.write_text(&self.file, text.trim_start()).map_err(|fault| self.file_error(fault))?;
+        self.disk.write_text(&self.file_path, text.trim_start()).map_err(|fault| self.file_error(fault))?;
         Ok(SavedMapping::from_named(&new.name, &new))
     }
 
@@ -178,7 +178,7 @@ impl MappingStore {
         let (others, Some(_)) = self.text_without_mapping(name)? else {
             return Err(Problem::not_found("mapping", name));
         };
-        self.disk.write_text(&self.file, &others).map_err(|fault| self.file_error(fault))
+        self.disk.write_text(&self.file_path, &others).map_err(|fault| self.file_error(fault))
     }
 
     pub(super) fn named_mappings(&self) -> Result<Vec<NamedMapping>, Problem> {
@@ -211,13 +211,13 @@ impl MappingStore {
     }
 
     fn read_text(&self) -> Result<String, Problem> {
-        match self.disk.read_text(&self.file) {
+        match self.disk.read_text(&self.file_path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
             text => Ok(text.map_err(|fault| self.file_error(fault))?.trim_start_matches('\u{feff}').to_owned()),
         }
     }
 
     fn file_error(&self, fault: impl std::fmt::Display) -> Problem {
-        disk_failed("mappings file", format!("{}: {fault}", self.file.display()))
+        report_storage_failure("mappings file", format!("{}: {fault}", self.file_path.display()))
     }
 }

@@ -8,18 +8,18 @@ use ledger::{AssetType, EventKind, Leg, Party, SettlementReference};
 use proto::Problem;
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
-use trades::{LineOperation, ParsedInstruction, ParsedTrade, TextAmount, TradeScope};
+use trades::{InstructedSides, LineOperation, ParsedInstruction, ParsedTrade, TextAmount};
 
 use crate::base::error::EngineError;
 use crate::history::assets::AssetCache;
 use crate::history::names::NameRegistry;
 use crate::history::references::ReferenceResolver;
-use crate::history::view::Presenter;
+use crate::history::view::SettlementPresenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::{AdditionalReferences, Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
 use crate::model::reference_forms::parse_reference_forms;
-use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, Resolution, Resolver};
+use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, ResolvedOperation, Resolver};
 use crate::settle::swap::swap_signers;
 
 /// How long a trade waits for the counterparty's file by default. Firms send their files once a day.
@@ -60,7 +60,7 @@ pub(super) struct TradeSide {
 /// The execution stage of a line. Consecutive lines of one stage run concurrently. A line of a different stage may
 /// depend on them, and waits until they finish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LineStage {
+pub(super) enum LineExecutionStage {
     Issue,
     Transfer,
     AfterTransfer,
@@ -95,17 +95,17 @@ impl LinePlan {
         matches!(&self.action, LineAction::Execute(Instruction { action: InstructionAction::Propose, .. }))
     }
 
-    pub(super) const fn stage(&self) -> LineStage {
+    pub(super) const fn stage(&self) -> LineExecutionStage {
         match &self.action {
-            LineAction::Trade(_) | LineAction::Cancel(_) => LineStage::Transfer,
-            LineAction::AwaitDelivery(..) => LineStage::AfterTransfer,
+            LineAction::Trade(_) | LineAction::Cancel(_) => LineExecutionStage::Transfer,
+            LineAction::AwaitDelivery(..) => LineExecutionStage::AfterTransfer,
             LineAction::Execute(instruction) => match instruction.action {
-                InstructionAction::Issue => LineStage::Issue,
+                InstructionAction::Issue => LineExecutionStage::Issue,
                 InstructionAction::Pay
                 | InstructionAction::Swap
                 | InstructionAction::Propose
-                | InstructionAction::Accept => LineStage::Transfer,
-                InstructionAction::Reject | InstructionAction::Withdraw => LineStage::AfterTransfer,
+                | InstructionAction::Accept => LineExecutionStage::Transfer,
+                InstructionAction::Reject | InstructionAction::Withdraw => LineExecutionStage::AfterTransfer,
             },
         }
     }
@@ -129,19 +129,19 @@ pub(crate) fn resolve_asset(book: &AddressBook, name: &str) -> Result<AssetType,
 
 /// Resolves the names and amounts in trade file lines, and builds a [`LinePlan`] for each line.
 #[derive(Debug, Clone)]
-pub(crate) struct Planner {
+pub(crate) struct LinePlanner {
     names: Arc<NameRegistry>,
     assets: Arc<AssetCache>,
     resolver: Arc<Resolver>,
-    presenter: Arc<Presenter>,
+    presenter: Arc<SettlementPresenter>,
 }
 
-impl Planner {
+impl LinePlanner {
     pub(crate) fn new(
         names: &Arc<NameRegistry>,
         assets: &Arc<AssetCache>,
         resolver: &Arc<Resolver>,
-        presenter: &Arc<Presenter>,
+        presenter: &Arc<SettlementPresenter>,
     ) -> Self {
         Self {
             names: Arc::clone(names),
@@ -173,19 +173,19 @@ impl Planner {
             }
             LineOperation::Trade(written) => self.plan_trade(caller, required_reference()?, written).await,
             LineOperation::Cancellation { party } => {
-                let party = self.names.party("party", &party.unwrap_or_default())?;
+                let party = self.names.resolve_party("party", &party.unwrap_or_default())?;
                 self.check_acts_for(caller, &party)?;
                 let description = format!("cancels the instruction {}", required_reference()?.plain());
                 Ok(LinePlan { description, action: LineAction::Cancel(party), legs: vec![], references: vec![] })
             }
-            LineOperation::ReceiveFreeOfPayment { party, counterparty, receive } => {
+            LineOperation::ReceiveFreeOfPayment { party, counterparty, amount_to_receive: receive } => {
                 let (receiver, payer) = self.resolve_parties(&party, &counterparty)?;
                 self.check_acts_for(caller, &receiver)?;
                 let leg = self.resolve_leg(payer, receiver, &receive).await?;
-                let [payer, amount, receiver] = self.presenter.format_leg_parts(&leg).await?;
+                let [payer, amount, receiver] = self.presenter.format_payer_amount_receiver(&leg).await?;
                 let description = format!("{receiver} expects {amount} from {payer}");
                 let reference =
-                    self.resolver.references().resolve_for_lookup(leg.payer, &required_reference()?).await?;
+                    self.resolver.reference_resolver().resolve_for_lookup(leg.payer, &required_reference()?).await?;
                 Ok(LinePlan {
                     description,
                     action: LineAction::AwaitDelivery(leg, reference),
@@ -207,22 +207,22 @@ impl Planner {
         let instruction = Instruction {
             action: action
                 .map_err(|fault: serde::de::value::Error| Problem::bad_request("action", fault.to_string()))?,
-            deliver: text(&written.deliver)?,
-            receive: text(&written.receive)?,
+            deliver: text(&written.amount_to_deliver)?,
+            receive: text(&written.amount_to_receive)?,
             party: written.party,
             reference: reference.map(str::to_owned),
             counterparty: written.counterparty,
             expires_in: written.expires_in,
             counterparty_reference: written.counterparty_reference,
-            terms: written.terms,
+            terms: written.terms_id,
             earlier_references: earlier_references.to_vec(),
             further: AdditionalReferences::default(),
         };
-        let Resolution { party, operation } = self.resolver.resolve(&instruction).await?;
+        let ResolvedOperation { party, operation } = self.resolver.resolve(&instruction).await?;
         let book = self.names.address_book();
         let name = book.party_text(&party);
         let (reference, commitment) = match operation {
-            DeskOperation::WithReference(reference, commitment) => (reference, commitment),
+            DeskOperation::ActionWithReference(reference, commitment) => (reference, commitment),
             DeskOperation::Cancel(kind, proposal) => {
                 let verb = if kind == EventKind::Rejected { "rejects" } else { "withdraws" };
                 let description = match proposal {
@@ -243,23 +243,24 @@ impl Planner {
                 });
             }
         };
-        let (description, legs) = match (commitment, &instruction.counterparty, written.deliver.zip(written.receive)) {
-            (LedgerAction::Pay(leg) | LedgerAction::Issue(leg), ..) => {
-                let verb = if instruction.action == InstructionAction::Pay { "pays" } else { "issues" };
-                let [payer, amount, receiver] = self.presenter.format_leg_parts(&leg).await?;
-                (format!("{payer} {verb} {amount} to {receiver}"), vec![leg])
-            }
-            (commitment, Some(counterparty), Some((deliver, receive))) => {
-                let verb = if matches!(commitment, LedgerAction::Accept(_)) { "agrees" } else { "proposes" };
-                let other_party = self.names.party("counterparty", counterparty)?;
-                let legs = [
-                    self.resolve_leg(party, other_party, &deliver).await?,
-                    self.resolve_leg(other_party, party, &receive).await?,
-                ];
-                (self.describe_swap(&format!("{verb} to deliver"), &legs).await?, legs.to_vec())
-            }
-            _ => (format!("{name} accepts the terms {}", instruction.terms.as_deref().unwrap_or_default()), vec![]),
-        };
+        let (description, legs) =
+            match (commitment, &instruction.counterparty, written.amount_to_deliver.zip(written.amount_to_receive)) {
+                (LedgerAction::Pay(leg) | LedgerAction::Issue(leg), ..) => {
+                    let verb = if instruction.action == InstructionAction::Pay { "pays" } else { "issues" };
+                    let [payer, amount, receiver] = self.presenter.format_payer_amount_receiver(&leg).await?;
+                    (format!("{payer} {verb} {amount} to {receiver}"), vec![leg])
+                }
+                (commitment, Some(counterparty), Some((deliver, receive))) => {
+                    let verb = if matches!(commitment, LedgerAction::Accept(_)) { "agrees" } else { "proposes" };
+                    let other_party = self.names.resolve_party("counterparty", counterparty)?;
+                    let legs = [
+                        self.resolve_leg(party, other_party, &deliver).await?,
+                        self.resolve_leg(other_party, party, &receive).await?,
+                    ];
+                    (self.describe_swap(&format!("{verb} to deliver"), &legs).await?, legs.to_vec())
+                }
+                _ => (format!("{name} accepts the terms {}", instruction.terms.as_deref().unwrap_or_default()), vec![]),
+            };
         Ok(LinePlan {
             description,
             action: LineAction::Execute(instruction),
@@ -275,16 +276,17 @@ impl Planner {
         written: ParsedTrade,
     ) -> Result<LinePlan, EngineError> {
         let (party, other) = self.resolve_parties(&written.party, &written.counterparty)?;
-        let outgoing_leg = self.resolve_leg(party, other, &written.deliver).await?;
-        let incoming_leg = self.resolve_leg(other, party, &written.receive).await?;
+        let outgoing_leg = self.resolve_leg(party, other, &written.amount_to_deliver).await?;
+        let incoming_leg = self.resolve_leg(other, party, &written.amount_to_receive).await?;
         let their_reference =
             written.counterparty_reference.as_deref().map(|text| parse_reference_forms("counterparty_reference", text));
         let their_reference = their_reference.transpose()?.unwrap_or_else(|| reference.clone());
-        let references = self.resolver.references();
+        let references = self.resolver.reference_resolver();
         let their_reference = references.resolve_for_response([other, party], &their_reference).await?;
         let reference = references.resolve_for_response([party, other], &reference).await?;
         let book = self.names.address_book();
-        let (deliver, receive) = (self.amount_text(&written.deliver)?, self.amount_text(&written.receive)?);
+        let (deliver, receive) =
+            (self.amount_text(&written.amount_to_deliver)?, self.amount_text(&written.amount_to_receive)?);
         let side = |[outgoing_leg, incoming_leg]: [Leg; 2],
                     [deliver, receive]: [&String; 2],
                     [own_reference, their_reference]: [&SettlementReference; 2]| {
@@ -309,7 +311,7 @@ impl Planner {
                 proposal,
             }
         };
-        if written.scope == TradeScope::Swap {
+        if written.instructed_sides == InstructedSides::Swap {
             swap_signers(&self.names, caller, [party, other])?;
         }
         let mut sides = Vec::new();
@@ -317,7 +319,7 @@ impl Planner {
         if own_side.is_ok() {
             sides.push(side([outgoing_leg, incoming_leg], [&deliver, &receive], [&reference, &their_reference]));
         }
-        if written.scope != TradeScope::OwnSide && self.check_acts_for(caller, &other).is_ok() {
+        if written.instructed_sides != InstructedSides::OwnSide && self.check_acts_for(caller, &other).is_ok() {
             sides.push(side([incoming_leg, outgoing_leg], [&receive, &deliver], [&their_reference, &reference]));
         }
         if sides.is_empty() {
@@ -339,12 +341,12 @@ impl Planner {
         &self.assets
     }
 
-    pub(super) const fn presenter(&self) -> &Arc<Presenter> {
+    pub(super) const fn presenter(&self) -> &Arc<SettlementPresenter> {
         &self.presenter
     }
 
     pub(super) fn reference_resolver(&self) -> &ReferenceResolver {
-        self.resolver.references()
+        self.resolver.reference_resolver()
     }
 
     pub(super) fn check_acts_for(&self, caller: &dyn Caller, party: &Party) -> Result<(), EngineError> {
@@ -353,7 +355,8 @@ impl Planner {
     }
 
     fn resolve_parties(&self, party: &str, counterparty: &str) -> Result<(Party, Party), Problem> {
-        let (party, other) = (self.names.party("party", party)?, self.names.party("counterparty", counterparty)?);
+        let (party, other) =
+            (self.names.resolve_party("party", party)?, self.names.resolve_party("counterparty", counterparty)?);
         if party == other {
             Err(Problem::bad_request("counterparty", "must differ from the party"))
         } else {
@@ -376,8 +379,10 @@ impl Planner {
     }
 
     async fn describe_swap(&self, verb: &str, [delivered, received]: &[Leg; 2]) -> Result<String, Problem> {
-        let ([party, deliver, other], [_, receive, _]) =
-            (self.presenter.format_leg_parts(delivered).await?, self.presenter.format_leg_parts(received).await?);
+        let ([party, deliver, other], [_, receive, _]) = (
+            self.presenter.format_payer_amount_receiver(delivered).await?,
+            self.presenter.format_payer_amount_receiver(received).await?,
+        );
         Ok(format!("{party} {verb} {deliver} to {other} against {receive}"))
     }
 }

@@ -3,10 +3,12 @@
 use client::{look_alike, plain_text, quoted_text};
 use ledger::{LogTime, Party};
 use proto::{Problem, ProblemKind};
-use trades::{AdditionalName, DueStatus, FileLine, IsoMessageDetails, LineOperation, NameRole, QueuedTerms};
+use trades::{
+    AdditionalIdentifier, DueStatus, FileLine, IdentifierRole, IsoMessageDetails, LineOperation, QueueingOptions,
+};
 
-use super::amendments::MergedRowOptions;
-use super::immediate::counterparts::Counterpart;
+use super::amendments::MergedOptionalFields;
+use super::immediate::counterparts::CounterpartMatch;
 use super::immediate::line_state::LineIdentity;
 use super::lines::FileSession;
 use super::plan::{LineAction, LinePlan};
@@ -22,11 +24,11 @@ pub(super) struct PlannedLine {
     /// When the line is due. A time that has already passed is stored as `Now`.
     pub(super) due_status: DueStatus,
     pub(super) plan: Result<LinePlan, EngineError>,
-    pub(super) message: Option<IsoMessageDetails>,
+    pub(super) iso_message: Option<IsoMessageDetails>,
     /// The party that sent a sese.020 cancellation request, even if the request is rejected.
     pub(super) canceller: Option<Party>,
     pub(super) written_terms: WrittenTerms,
-    pub(super) queued_terms: QueuedTerms,
+    pub(super) queued_terms: QueueingOptions,
     /// Whether the line should be queued, if it is not queued already.
     pub(super) is_queueable: bool,
     /// The queued instructions that use one of this line's references, as `(party, instruction number)`.
@@ -35,13 +37,13 @@ pub(super) struct PlannedLine {
     pub(super) last_amendment_line: Option<u64>,
     /// The merged optional fields of the rows that this line amends. Empty unless this line is the last amendment of
     /// its reference.
-    pub(super) merged_options: MergedRowOptions,
+    pub(super) merged_optional_fields: MergedOptionalFields,
     /// The party and references that identify this line, with one entry for each party that the line acts for.
     pub(super) identities: Vec<LineIdentity>,
     pub(super) related_lines: RelatedLines,
-    pub(super) counterpart: Option<Counterpart>,
+    pub(super) counterpart: Option<CounterpartMatch>,
     /// The number of the line that accepts, rejects or withdraws this line's proposal.
-    pub(super) response_line: Option<u64>,
+    pub(super) proposal_response_line: Option<u64>,
     /// Whether the desk's journal contains any hold or cancellation. If not, the lookups for this line can be skipped.
     pub(super) may_be_held_or_cancelled: bool,
     /// Whether the desk's journal contains any delivery that an ISO 20022 message made for a trade. If not, the check
@@ -54,13 +56,13 @@ impl PlannedLine {
     /// `None` for a due line whose party the caller cannot act for, because that line cannot conflict with other lines.
     pub(super) fn effect(&self) -> Option<LineEffect> {
         Some(match self.due_status {
-            DueStatus::Cancelled => LineEffect::Cancels,
-            DueStatus::Held => LineEffect::Holds,
-            DueStatus::OnDate(_) | DueStatus::AtTime(_) if self.is_queueable => LineEffect::Settles,
-            DueStatus::OnDate(_) | DueStatus::AtTime(_) => LineEffect::Postpones,
+            DueStatus::Cancelled => LineEffect::CancelsInstruction,
+            DueStatus::Held => LineEffect::HoldsInstruction,
+            DueStatus::OnDate(_) | DueStatus::AtTime(_) if self.is_queueable => LineEffect::SettlesInstruction,
+            DueStatus::OnDate(_) | DueStatus::AtTime(_) => LineEffect::PostponesInstruction,
             DueStatus::Now if self.belongs_to_other_party() => return None,
-            DueStatus::Now if self.plan.is_err() => LineEffect::Unreadable,
-            DueStatus::Now => LineEffect::Settles,
+            DueStatus::Now if self.plan.is_err() => LineEffect::InvalidLine,
+            DueStatus::Now => LineEffect::SettlesInstruction,
         })
     }
 
@@ -71,24 +73,24 @@ impl PlannedLine {
     }
 
     pub(super) fn is_cancellation_request(&self) -> bool {
-        self.message.as_ref().is_some_and(|message| message.cancellation_target.is_some())
+        self.iso_message.as_ref().is_some_and(|message| message.cancellation_target.is_some())
     }
 
     /// Returns the reference by which a cancellation identifies this line: a message's `TxId`, or else the row's
     /// reference.
-    pub(super) fn own_reference(&self) -> Option<&str> {
-        self.message.as_ref().map(|message| message.instruction_id.as_str()).or(self.reference.as_deref())
+    pub(super) fn identifying_reference(&self) -> Option<&str> {
+        self.iso_message.as_ref().map(|message| message.instruction_id.as_str()).or(self.reference.as_deref())
     }
 
     /// Returns the references that the line affects, each with its party if known.
     pub(super) fn affected_references(&self) -> Vec<(String, Option<Party>)> {
         let normalise = |text: &str| plain_text(text).into_owned();
         match &self.plan {
-            Err(_) => self.own_reference().map(|text| (normalise(text), self.canceller)).into_iter().collect(),
+            Err(_) => self.identifying_reference().map(|text| (normalise(text), self.canceller)).into_iter().collect(),
             Ok(_) => self
                 .identities
                 .iter()
-                .map(|name| (normalise(name.own_reference().as_str()), Some(name.party)))
+                .map(|name| (normalise(name.identifying_reference().as_str()), Some(name.party)))
                 .collect(),
         }
     }
@@ -97,13 +99,13 @@ impl PlannedLine {
 impl FileSession {
     pub(super) async fn plan_line(&self, line: FileLine) -> PlannedLine {
         let FileLine {
-            number,
+            line_number: number,
             reference,
             legacy_references: earlier_references,
             due_status: effective_due_status,
             operation: order,
             iso_details: mut message,
-            queued_terms,
+            queueing_options: queued_terms,
         } = line;
         let is_time_reached = matches!(effective_due_status, DueStatus::AtTime(instant) if self.is_time_reached(LogTime::from_unix_millis(instant)).await);
         let written_terms = order.as_ref().map(WrittenTerms::from_line).unwrap_or_default();
@@ -122,7 +124,7 @@ impl FileSession {
                 None => plan.references.iter().map(|(party, it)| LineIdentity::for_row(*party, it.clone())).collect(),
             };
             if effective_due_status == DueStatus::Now || is_time_reached {
-                check_same_reference_column(
+                check_reference_column_unchanged(
                     reference.as_deref().unwrap_or_default(),
                     &earlier_references,
                     &identities,
@@ -137,7 +139,7 @@ impl FileSession {
         // in the same file from settling.
         let effective_due_status =
             if canceller.is_some() && plan.is_err() { DueStatus::Held } else { effective_due_status };
-        message.iter_mut().for_each(|message| message.additional_names = Vec::new());
+        message.iter_mut().for_each(|message| message.additional_identifiers = Vec::new());
         PlannedLine {
             line_number: number,
             reference,
@@ -147,14 +149,14 @@ impl FileSession {
             canceller: canceller.and_then(Result::ok),
             queued_instructions: Vec::new(),
             last_amendment_line: None,
-            merged_options: MergedRowOptions::default(),
+            merged_optional_fields: MergedOptionalFields::default(),
             plan,
-            message,
+            iso_message: message,
             written_terms,
             identities,
             related_lines: RelatedLines::default(),
             counterpart: None,
-            response_line: None,
+            proposal_response_line: None,
             may_be_held_or_cancelled: false,
             may_be_already_delivered: false,
         }
@@ -184,7 +186,10 @@ impl FileSession {
             (_, None) => return Ok(Vec::new()),
         };
         self.runner.planner.check_acts_for(&*self.caller, &party)?;
-        message.additional_names.iter().try_for_each(|name| self.check_additional_name(&plan.legs, party, name))?;
+        message
+            .additional_identifiers
+            .iter()
+            .try_for_each(|name| self.check_name_matches_legs(&plan.legs, party, name))?;
         let instruction = self
             .runner
             .planner
@@ -195,7 +200,7 @@ impl FileSession {
             party,
             trade_reference: trade,
             instruction_reference: Some(instruction),
-            has_common_id: message.has_common_id,
+            has_common_trade_id: message.has_common_trade_id,
         }])
     }
 
@@ -218,18 +223,19 @@ impl FileSession {
         })
     }
 
-    pub(super) fn check_additional_name(
+    pub(super) fn check_name_matches_legs(
         &self,
         legs: &[ledger::Leg],
         party: Party,
-        further: &AdditionalName,
+        additional_name: &AdditionalIdentifier,
     ) -> Result<(), Problem> {
         let book = self.runner.matcher.names().address_book();
-        let refusal =
-            |reason: String| Err(Problem::bad_request(&further.field, format!("{:?} {reason}", further.name)));
-        if further.role == NameRole::Security {
+        let refusal = |reason: String| {
+            Err(Problem::bad_request(&additional_name.element_path, format!("{:?} {reason}", additional_name.name)))
+        };
+        if additional_name.role == IdentifierRole::Security {
             let is_other = book
-                .asset(&further.name)
+                .asset(&additional_name.name)
                 .is_ok_and(|named| !legs.is_empty() && legs.iter().all(|leg| leg.asset != named));
             return if is_other {
                 refusal("differs from the message's security: specify only one".into())
@@ -238,15 +244,16 @@ impl FileSession {
             };
         }
         let mut parties = legs.iter().flat_map(|leg| [leg.payer, leg.receiver]).chain([party]);
-        let Some(expected) = parties.find(|it| (*it == party) == (further.role == NameRole::Party)) else {
+        let Some(expected) = parties.find(|it| (*it == party) == (additional_name.role == IdentifierRole::Party))
+        else {
             return Ok(());
         };
         let expected_name = book.party_text(&expected);
-        match book.party(&further.name) {
+        match book.party(&additional_name.name) {
             Ok(named) if named != expected => {
                 refusal(format!("refers to a party other than {expected_name}: specify only one"))
             }
-            Err(_unknown) if further.must_be_known => {
+            Err(_unknown) if additional_name.must_be_in_address_book => {
                 refusal(format!("is not known as {expected_name}: add this name to the address book, or leave it out"))
             }
             Ok(_) | Err(_) => Ok(()),
@@ -256,7 +263,7 @@ impl FileSession {
 
 /// Fails if this row was sent before with its reference taken from a different column, by an older desk version or
 /// another column mapping. The desk then cannot tell a resubmission from a new trade.
-fn check_same_reference_column(
+fn check_reference_column_unchanged(
     reference: &str,
     earlier: &[String],
     identities: &[LineIdentity],

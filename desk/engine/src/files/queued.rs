@@ -42,7 +42,7 @@ const CONCURRENT_LINES_MAX: usize = 256;
 pub(super) enum QueueMode {
     Immediate,
     /// The sender asked for the file to be queued.
-    Requested,
+    RequestedBySender,
     /// The file is queued only because it needs an approval. Held lines are not queued, and the sender must resend
     /// them.
     ForApproval,
@@ -69,14 +69,14 @@ impl QueuePhase {
 impl PlannedLine {
     pub(super) fn is_cancelled(&self) -> bool {
         self.due_status == DueStatus::Cancelled
-            || matches!(self.related_lines.blocking_line, Some((_, LineEffect::Cancels)))
+            || matches!(self.related_lines.blocking_line, Some((_, LineEffect::CancelsInstruction)))
     }
 
     /// Whether this line, or another line with the same reference, requests a hold. The line's own hold is ignored if
     /// the line is invalid, because the wrong cell may have been read as its reference.
     fn is_held(&self) -> bool {
         (self.due_status == DueStatus::Held && self.plan.is_ok())
-            || matches!(self.related_lines.blocking_line, Some((_, LineEffect::Holds)))
+            || matches!(self.related_lines.blocking_line, Some((_, LineEffect::HoldsInstruction)))
     }
 
     /// Returns the number of the other line that amends this line, if any.
@@ -104,7 +104,9 @@ impl FileSession {
             .runner
             .instruction_service
             .file_change_processor()
-            .effective_instruction_numbers(names.map(|name| (name.party, name.own_reference().clone())).collect())
+            .instruction_numbers_for_references(
+                names.map(|name| (name.party, name.identifying_reference().clone())).collect(),
+            )
             .await?
             .into_iter();
         for (line, _) in lines {
@@ -124,7 +126,7 @@ impl FileSession {
                 && !line.is_cancellation_request()
                 && (line.plan.is_err() || line.due_status == DueStatus::Cancelled)
             {
-                line.queued_instructions = self.queued_by_reference(line).await?;
+                line.queued_instructions = self.find_queued_instructions(line).await?;
                 if line
                     .queued_instructions
                     .iter()
@@ -143,13 +145,13 @@ impl FileSession {
     }
 
     /// Finds a line's queued instructions by its reference alone. Used for a cancellation row or an invalid line.
-    async fn queued_by_reference(&self, line: &PlannedLine) -> Result<Vec<(Party, u64)>, Problem> {
-        let reference = line.own_reference().and_then(|text| parse_reference_forms("reference", text).ok());
+    async fn find_queued_instructions(&self, line: &PlannedLine) -> Result<Vec<(Party, u64)>, Problem> {
+        let reference = line.identifying_reference().and_then(|text| parse_reference_forms("reference", text).ok());
         let Some(reference): Option<SettlementReference> = reference.map(|forms| forms.plain().clone()) else {
             return Ok(Vec::new());
         };
         let stated_party =
-            line.written_terms.party.as_deref().and_then(|name| self.planner.names().party("party", name).ok());
+            line.written_terms.party.as_deref().and_then(|name| self.planner.names().resolve_party("party", name).ok());
         let mut queued_matches =
             self.runner.instruction_service.file_change_processor().instructions_with_reference(reference).await?;
         queued_matches.retain(|(party, _)| self.caller.check_may_act_for(party).is_ok());
@@ -194,7 +196,7 @@ impl FileSession {
                 let admission_results =
                     Box::pin(self.runner.instruction_service.admit_all(&*self.caller, &requests)).await;
                 let held_requests = requests.iter().zip(&admission_results).filter(|(request, _)| request.hold);
-                self.held_or_cancelled_instructions().extend(held_requests.flat_map(|(_, number)| number));
+                self.held_or_cancelled_instruction_numbers().extend(held_requests.flat_map(|(_, number)| number));
                 numbers.extend(admission_results.into_iter().flatten());
             }
             numbers.extend(batch.iter().flat_map(|line| &line.queued_instructions).map(|(_, number)| number));
@@ -204,7 +206,7 @@ impl FileSession {
     /// Applies the line's changes for this phase, and returns the new instruction to queue, if any.
     async fn apply_phase(&self, phase: QueuePhase, line: &PlannedLine) -> Option<QueuedRequest> {
         self.update_queued_instructions(line, Some(phase)).await.ok()?;
-        if phase == QueuePhase::EnqueueAndRelease { self.new_request(line).await.ok()? } else { None }
+        if phase == QueuePhase::EnqueueAndRelease { self.build_queued_request(line).await.ok()? } else { None }
     }
 
     /// Updates the line's queued instructions to match the line, and returns the changes. A dry run only validates the
@@ -235,7 +237,7 @@ impl FileSession {
             let terms =
                 line.plan.as_ref().ok().filter(|_| !is_stop).map(|plan| self.stated_terms(line, plan)).transpose()?;
             let as_new = line
-                .merged_options
+                .merged_optional_fields
                 .from_original_rows
                 .as_ref()
                 .zip(terms.clone())
@@ -248,7 +250,7 @@ impl FileSession {
             };
             for number in &numbers {
                 line_request.is_hold_or_cancel_recorded =
-                    self.dry_run || self.held_or_cancelled_instructions().contains(number);
+                    self.dry_run || self.held_or_cancelled_instruction_numbers().contains(number);
                 let mut changes =
                     service.file_change_processor().changes_for_line(&*self.caller, *number, &line_request).await?;
                 changes.retain(|change| (QueuePhase::for_change(change) == QueuePhase::HoldAndCancel) == is_stop);
@@ -271,7 +273,7 @@ impl FileSession {
                         }
                         result => result.map(|()| applied.push(change))?,
                     }
-                    self.held_or_cancelled_instructions().extend(is_stop.then_some(*number));
+                    self.held_or_cancelled_instruction_numbers().extend(is_stop.then_some(*number));
                 }
             }
         }
@@ -315,11 +317,11 @@ impl FileSession {
                 return Ok(true);
             }
         }
-        let request = self.new_request(line).await?;
+        let request = self.build_queued_request(line).await?;
         if let Some(request) = request.as_ref().filter(|_| self.dry_run) {
             report.add_remark(service.preview(&*self.caller, request).await?.when.trim_end_matches('.'));
         } else if let Some(request) = request {
-            let party = self.planner.names().party("party", &request.party)?;
+            let party = self.planner.names().resolve_party("party", &request.party)?;
             let number =
                 service.admit_all(&*self.caller, &[request]).await.pop().expect("each instruction has a result")?;
             service.wait_until_quiescent(vec![number]).await;
@@ -350,8 +352,8 @@ impl FileSession {
     /// Adjusts the report of a line that was not queued although its file was. A cancelled line gets the status
     /// `cancelled`, and any other `not due` line gets the remark "not queued".
     pub(super) fn with_queued_status(&self, mut report: LineReport) -> LineReport {
-        if self.queue_mode == QueueMode::Requested && report.status == LineStatus::NotDue {
-            match report.reason == Some(UnsettledReason::Cancelled) {
+        if self.queue_mode == QueueMode::RequestedBySender && report.status == LineStatus::NotDue {
+            match report.unsettled_reason == Some(UnsettledReason::Cancelled) {
                 true => report.queued_outcome = Some(state::queued_outcome(QueuedStatus::Cancelled)),
                 false => report.add_remark("not queued"),
             }

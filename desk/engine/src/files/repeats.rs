@@ -35,11 +35,11 @@ const SCHEMA_SQL: &str = "
 /// The effect of a file line on the instruction that its reference identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LineEffect {
-    Settles,
-    Unreadable,
-    Postpones,
-    Holds,
-    Cancels,
+    SettlesInstruction,
+    InvalidLine,
+    PostponesInstruction,
+    HoldsInstruction,
+    CancelsInstruction,
 }
 
 /// The other lines of a file that have the same reference as a given line.
@@ -93,7 +93,7 @@ impl FileIndex {
             properties.has_receipts |= matches!(line.operation, Ok(LineOperation::ReceiveFreeOfPayment { .. }));
             properties.has_lines_not_due |= line.due_status != DueStatus::Now;
             properties.has_holds_or_cancellations |= matches!(line.due_status, DueStatus::Held | DueStatus::Cancelled);
-            properties.has_amendments |= line.queued_terms.is_amendment;
+            properties.has_amendments |= line.queueing_options.is_amendment;
             self.record_message(&line).map_err(spool_error)?;
             for name in line_references(&line) {
                 if self.execute("INSERT OR IGNORE INTO names VALUES (?, 1)", [&name]).map_err(spool_error)? == 0 {
@@ -105,7 +105,7 @@ impl FileIndex {
                 && matches!(it.action, "accept" | "reject" | "withdraw")
                 && let Some(reference) = it.counterparty_reference.or(line.reference)
             {
-                let row = params![plain_text(&reference), to_sql_integer(line.number)];
+                let row = params![plain_text(&reference), to_sql_integer(line.line_number)];
                 self.execute("INSERT OR IGNORE INTO answered VALUES (?, ?)", row).map_err(spool_error)?;
             }
         }
@@ -121,7 +121,7 @@ impl FileIndex {
     /// Records in the index the line's effect on each of its references, such as settling, holding or cancelling.
     pub(super) fn record_line(&self, line: &PlannedLine) -> rusqlite::Result<()> {
         let Some(kind) = line.effect() else { return Ok(()) };
-        let content = if kind == LineEffect::Settles { content_hash(line) } else { [0; 32] };
+        let content = if kind == LineEffect::SettlesInstruction { content_hash(line) } else { [0; 32] };
         for (name, party) in line.affected_references() {
             if line.queued_terms.is_amendment && party.is_some() {
                 let row = params![name, party_bytes(party.as_ref()), to_sql_integer(line.line_number)];
@@ -167,12 +167,12 @@ impl FileIndex {
             while let Some(row) = rows.next()? {
                 let (kind, line) = (LineEffect::from_code(row.get(0)?), row.get::<_, i64>(2)?.unsigned_abs());
                 match kind {
-                    LineEffect::Settles if row.get(1)? => found.identical_line = Some(line),
-                    LineEffect::Settles | LineEffect::Unreadable => found.conflicting_line = Some(line),
+                    LineEffect::SettlesInstruction if row.get(1)? => found.identical_line = Some(line),
+                    LineEffect::SettlesInstruction | LineEffect::InvalidLine => found.conflicting_line = Some(line),
                     _ if found.blocking_line.is_some_and(|(_, other)| other.code() >= kind.code()) => {}
-                    LineEffect::Postpones | LineEffect::Holds | LineEffect::Cancels => {
-                        found.blocking_line = Some((line, kind))
-                    }
+                    LineEffect::PostponesInstruction
+                    | LineEffect::HoldsInstruction
+                    | LineEffect::CancelsInstruction => found.blocking_line = Some((line, kind)),
                 }
             }
         }
@@ -190,7 +190,7 @@ impl FileIndex {
     }
 
     /// The first line that accepts, rejects or withdraws a proposal with this reference.
-    pub(super) fn response_line(&self, reference: &str) -> rusqlite::Result<Option<u64>> {
+    pub(super) fn find_proposal_response_line(&self, reference: &str) -> rusqlite::Result<Option<u64>> {
         let mut query = self.0.prepare_cached("SELECT line FROM answered WHERE name = ?")?;
         query.query_row([plain_text(reference)], |row| Ok(row.get::<_, i64>(0)?.unsigned_abs())).optional()
     }
@@ -201,14 +201,20 @@ impl FileIndex {
 }
 
 impl LineEffect {
-    const ALL: [Self; 5] = [Self::Settles, Self::Unreadable, Self::Postpones, Self::Holds, Self::Cancels];
+    const ALL: [Self; 5] = [
+        Self::SettlesInstruction,
+        Self::InvalidLine,
+        Self::PostponesInstruction,
+        Self::HoldsInstruction,
+        Self::CancelsInstruction,
+    ];
 
     fn code(self) -> u8 {
         (0..).zip(Self::ALL).find(|(_, kind)| *kind == self).map_or(0, |(code, _)| code)
     }
 
     fn from_code(code: u8) -> Self {
-        Self::ALL.get(usize::from(code)).copied().unwrap_or(Self::Cancels)
+        Self::ALL.get(usize::from(code)).copied().unwrap_or(Self::CancelsInstruction)
     }
 }
 
@@ -237,7 +243,7 @@ pub(super) fn hash_legs(legs: &[Leg], extra: &str) -> [u8; 32] {
 pub(super) fn content_hash(line: &PlannedLine) -> [u8; 32] {
     match &line.plan {
         Ok(plan) if plan.legs.is_empty() => hash_legs(&[], &plan.description),
-        Ok(plan) if line.message.is_some() => {
+        Ok(plan) if line.iso_message.is_some() => {
             hash_legs(&plan.legs, &plain_text(line.reference.as_deref().unwrap_or_default()))
         }
         Ok(plan) => hash_legs(&plan.legs, ""),

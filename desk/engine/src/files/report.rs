@@ -6,7 +6,7 @@ use bytes::Bytes;
 use client::strategy::Unsettled;
 use proto::Problem;
 use trades::{
-    FileReview, InterpretationReport, LineOutcome, LineStatus, QueuedOutcome, ResponseWriter, SettledAmounts,
+    FieldMappingReport, LineOutcome, LineStatus, QueuedOutcome, ResponseWriter, ReviewedTradeFile, SettledAmounts,
     TextAmount, UnreadableFile, UnsettledReason,
 };
 
@@ -24,7 +24,7 @@ use crate::model::written_terms::WrittenTerms;
 #[derive(Debug)]
 pub struct LineReport {
     /// The number of the line on which the row or message starts, counting from 1.
-    pub line: u64,
+    pub line_number: u64,
     /// The reference under which the line settles.
     pub reference: Option<String>,
     /// A one-sentence description of the line, or `None` if the line could not be interpreted.
@@ -36,21 +36,21 @@ pub struct LineReport {
     /// The line's queued instruction.
     pub instruction: Option<Box<QueuedView>>,
     /// Whether the line's hold, cancellation or other change applies only at this desk.
-    pub local_only: bool,
+    pub is_change_local_to_desk: bool,
     /// The line's open or completed settlement.
     pub settlement: Option<SettlementView>,
     /// Whether the line had already settled. Set only in a dry run.
-    pub has_settled_before: bool,
+    pub was_already_settled: bool,
     /// Warnings that the line may be a duplicate, because an earlier use of its reference could be in pruned history.
     pub warnings: Vec<String>,
     /// The error, if the line failed.
     pub error: Option<EngineError>,
     /// Why the line has not settled. Determines the ISO 20022 reason code.
-    pub reason: Option<UnsettledReason>,
+    pub unsettled_reason: Option<UnsettledReason>,
     /// How the file's columns or XML elements were interpreted. Set only in the report on the file's first line.
-    pub interpretation_report: Option<Box<InterpretationReport>>,
+    pub column_interpretation: Option<Box<FieldMappingReport>>,
     /// The totals that the whole file would move. Set only in the last report of a dry run, and only on request.
-    pub sums: Option<Vec<FileSumView>>,
+    pub file_totals: Option<Vec<FileSumView>>,
     /// The party that sent the line's message.
     pub(super) party: Option<ledger::Party>,
     /// The amounts that the line would move. Set only in a dry run.
@@ -77,7 +77,7 @@ impl LineReport {
     pub(super) fn with_warnings(self, unused_reference_warnings: &[String]) -> Self {
         let warnings = match &self.settlement {
             Some(settlement) => settlement.warnings.clone(),
-            None if self.description.is_some() && !self.has_settled_before => unused_reference_warnings.to_vec(),
+            None if self.description.is_some() && !self.was_already_settled => unused_reference_warnings.to_vec(),
             None => Vec::new(),
         };
         Self { warnings, ..self }
@@ -107,34 +107,37 @@ impl LineReport {
             status: self.status,
             queued_outcome: self.queued_outcome,
             detail: self
-                .interpretation_report
+                .column_interpretation
                 .iter()
-                .filter(|it| !it.lists_xml_elements)
+                .filter(|it| !it.is_for_xml_file)
                 .fold(self.detail(), |detail, reading| format!("{detail} [{reading}]")),
-            code: self.error.as_ref().map(EngineError::code),
-            reason: self.reason,
+            error_code: self.error.as_ref().map(EngineError::code),
+            reason: self.unsettled_reason,
             may_be_duplicate: !self.warnings.is_empty(),
             is_outcome_unknown: self.error.as_ref().is_some_and(EngineError::is_outcome_unknown),
-            transaction: self.settlement.as_ref().map(|it| (it.transaction.clone(), zone.format_rfc3339(it.log_time))),
+            transaction_id_and_time: self
+                .settlement
+                .as_ref()
+                .map(|it| (it.transaction.clone(), zone.format_rfc3339(it.log_time))),
         }
     }
 
     pub(super) const fn new(line: u64, reference: Option<String>) -> Self {
         Self {
-            line,
+            line_number: line,
             reference,
             description: None,
             status: LineStatus::DryRunPassed,
             queued_outcome: None,
             instruction: None,
-            local_only: false,
+            is_change_local_to_desk: false,
             settlement: None,
-            has_settled_before: false,
+            was_already_settled: false,
             warnings: Vec::new(),
             error: None,
-            reason: None,
-            interpretation_report: None,
-            sums: None,
+            unsettled_reason: None,
+            column_interpretation: None,
+            file_totals: None,
             party: None,
             movements: Vec::new(),
             written_terms: None,
@@ -147,11 +150,11 @@ impl LineReport {
 
     /// Sets `local_only` if the line's hold is not recorded on the ledger. Called for every report, so that no report
     /// wrongly suggests that other desks will honour the hold.
-    pub(super) fn mark_if_local(&mut self) {
+    pub(super) fn flag_unpublished_hold(&mut self) {
         match &self.instruction {
-            Some(queued) => self.local_only |= queued.local_only,
-            None if self.status == LineStatus::NotDue && self.reason == Some(UnsettledReason::Held) => {
-                self.local_only = true;
+            Some(queued) => self.is_change_local_to_desk |= queued.local_only,
+            None if self.status == LineStatus::NotDue && self.unsettled_reason == Some(UnsettledReason::Held) => {
+                self.is_change_local_to_desk = true;
                 self.add_remark("local_only: this hold applies only to files at this desk");
             }
             None => {}
@@ -159,29 +162,33 @@ impl LineReport {
     }
 
     pub(super) fn set_settlement(&mut self, settlement: SettlementView) {
-        self.status = if settlement.status == SettlementStatus::Open { LineStatus::Open } else { LineStatus::Settled };
+        self.status = if settlement.status == SettlementStatus::Open {
+            LineStatus::AwaitingCounterparty
+        } else {
+            LineStatus::Settled
+        };
         self.settlement = Some(settlement);
     }
 
     pub(super) fn set_not_due(&mut self, reason: UnsettledReason, remark: &str) {
         self.add_remark(remark);
-        (self.status, self.reason) = (LineStatus::NotDue, Some(reason));
+        (self.status, self.unsettled_reason) = (LineStatus::NotDue, Some(reason));
     }
 
     /// Marks the line as failed. Any settlement stays in the report, such as the proposal of a trade whose acceptance
     /// failed.
     pub(super) fn with_error(mut self, error: EngineError) -> Self {
-        if self.status == LineStatus::Open {
+        if self.status == LineStatus::AwaitingCounterparty {
             self.add_remark("its proposal stays open");
         }
         let has_shortfall = matches!(&error, EngineError::InsufficientFunds(_))
-            || matches!(&error, EngineError::NotSent(cause) if matches!(**cause, Unsettled::Shortage(_)));
+            || matches!(&error, EngineError::TransactionNotSent(cause) if matches!(**cause, Unsettled::Shortage(_)));
         let is_taken = matches!(&error, EngineError::ReferenceTaken(_));
         let reason = has_shortfall
             .then_some(UnsettledReason::PartyInsufficientFunds)
             .or(is_taken.then_some(UnsettledReason::InvalidReference))
-            .or(self.reason);
-        Self { status: LineStatus::Failed, queued_outcome: None, error: Some(error), reason, ..self }
+            .or(self.unsettled_reason);
+        Self { status: LineStatus::Failed, queued_outcome: None, error: Some(error), unsettled_reason: reason, ..self }
     }
 }
 
@@ -201,7 +208,7 @@ pub struct ResponseFile {
 impl ResponseFile {
     pub(super) fn new(
         disk: &Arc<dyn DeskDisk>,
-        review: &FileReview,
+        review: &ReviewedTradeFile,
         file: &SpooledFile,
         zone: DeskTimeZone,
     ) -> Result<Self, UnreadableFile> {

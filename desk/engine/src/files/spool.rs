@@ -14,7 +14,7 @@ use proto::{Problem, ProblemKind};
 use seams::saturating;
 
 use crate::base::disk::{DeskDisk, ScratchFile};
-use crate::base::error::disk_failed;
+use crate::base::error::report_storage_failure;
 
 /// The maximum size of an uploaded file in bytes, which is about ten million rows or half a million messages.
 const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
@@ -129,7 +129,7 @@ impl Spool {
 
 /// Builds the error for a failure to read or write the temporary copy of a file.
 pub(super) fn spool_error(fault: impl Display) -> Problem {
-    disk_failed("temporary copy of the file", fault)
+    report_storage_failure("temporary copy of the file", fault)
 }
 
 struct SpoolWriter(SpooledFile);

@@ -17,7 +17,7 @@ use crate::model::visibility::Visibility;
 
 /// The maximum number of (party, asset) totals in a dry run. The limit bounds memory, because a file may contain
 /// millions of pairs.
-const SUMS_MAX: usize = 10_000;
+const PARTY_ASSET_TOTALS_MAX: usize = 10_000;
 
 /// One party's totals for one asset, across the lines that a file would execute.
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -77,16 +77,16 @@ pub(super) fn movements_of(line: &PlannedLine, plan: &LinePlan) -> Vec<LineMovem
 
 /// The minor units delivered and received, by party and asset. The totals saturate far above any possible balance.
 #[derive(Debug, Default)]
-pub(super) struct FileSums(BTreeMap<(Party, AssetType), [i128; 2]>);
+pub(super) struct FileMovementTotals(BTreeMap<(Party, AssetType), [i128; 2]>);
 
-impl FileSums {
+impl FileMovementTotals {
     pub(super) fn add(&mut self, movement: LineMovement) {
         let (leg, side) = match movement {
             LineMovement::Delivers(leg) => (leg, 0),
             LineMovement::Receives(leg) => (leg, 1),
         };
         let key = (movement.party(), leg.asset);
-        if self.0.len() < SUMS_MAX || self.0.contains_key(&key) {
+        if self.0.len() < PARTY_ASSET_TOTALS_MAX || self.0.contains_key(&key) {
             let sum = &mut self.0.entry(key).or_default()[side];
             *sum = sum.saturating_add(leg.quantity.minor_units());
         }

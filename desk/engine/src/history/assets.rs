@@ -20,7 +20,7 @@ use seams::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::base::keyed::RefCountedMap;
-use crate::base::shared_read::SharedRead;
+use crate::base::shared_read::CoalescedRead;
 use crate::history::journal::Journal;
 use crate::history::names::NameRegistry;
 use crate::model::record::SettlementRecord;
@@ -102,7 +102,7 @@ pub struct AssetCache {
     /// The number of times that [`Self::invalidate_missing_descriptions`] has invalidated the cache entries of assets
     /// without a description.
     invalidation_count: AtomicU64,
-    status_queries: RefCountedMap<SharedRead<Result<CachedAsset, Problem>>>,
+    status_queries: RefCountedMap<CoalescedRead<Result<CachedAsset, Problem>>>,
 }
 
 impl AssetCache {
@@ -162,7 +162,7 @@ impl AssetCache {
         self.current_status(asset).await.map(drop)
     }
 
-    /// Whether amounts of this asset must be written with a decimal point to be accepted by [`Self::amount`].
+    /// Whether amounts of this asset must be written with a decimal point to be accepted by [`Self::resolve_amount`].
     pub async fn needs_decimal_point(&self, asset: &AssetType) -> Result<bool, Problem> {
         Ok(self.get_or_fetch(asset).await?.needs_decimal_point())
     }
@@ -172,7 +172,7 @@ impl AssetCache {
     ///
     /// # Errors
     /// Fails if the text is invalid or ambiguous, no node responds, or the journal fails.
-    pub async fn amount(&self, field: &str, text: &str) -> Result<(AssetType, Quantity), Problem> {
+    pub async fn resolve_amount(&self, field: &str, text: &str) -> Result<(AssetType, Quantity), Problem> {
         self.parse_amount(field, text, false).await
     }
 
@@ -213,7 +213,7 @@ impl AssetCache {
         Ok((asset, quantity))
     }
 
-    /// Formats a quantity of minor units as text, such as `1000.50 USD`, that [`Self::amount`] can parse.
+    /// Formats a quantity of minor units as text, such as `1000.50 USD`, that [`Self::resolve_amount`] can parse.
     pub async fn amount_text(&self, asset: &AssetType, minor_units: impl Display) -> Result<String, Problem> {
         let decimals = self.get_or_fetch(asset).await?.decimals().unwrap_or_default();
         Ok(self.amount_text_with_decimals(decimals, asset, minor_units))
@@ -225,8 +225,8 @@ impl AssetCache {
     }
 
     /// Refreshes the description of the asset in an amount. Returns the asset if it has no description and has never
-    /// been used. Invalid text is left for [`Self::amount`] to report.
-    pub(crate) async fn refresh_asset_in_amount(&self, text: Option<&str>) -> Result<Option<AssetType>, Problem> {
+    /// been used. Invalid text is left for [`Self::resolve_amount`] to report.
+    pub(crate) async fn find_unknown_asset_in_amount(&self, text: Option<&str>) -> Result<Option<AssetType>, Problem> {
         let Some((_, asset)) = text.and_then(|text| self.parse_number_and_asset("amount", text).ok()) else {
             return Ok(None);
         };
@@ -254,7 +254,7 @@ impl AssetCache {
     /// The result is the amount rewritten with a decimal point, and the log position up to which that interpretation
     /// applied, if known. The number meant minor units if the asset is known to have been used before it had decimals,
     /// and otherwise whole units, as in older desk versions.
-    pub(crate) fn previous_interpretation(&self, text: &str) -> Option<(String, Option<Sequence>)> {
+    pub(crate) fn previous_amount_interpretation(&self, text: &str) -> Option<(String, Option<Sequence>)> {
         let (number, asset) = self.parse_number_and_asset("amount", text).ok()?;
         let cached_asset =
             self.cache.lock().get(&asset).filter(|cached_asset| cached_asset.needs_decimal_point()).cloned()?;
@@ -270,18 +270,19 @@ impl AssetCache {
         ))
     }
 
-    /// Returns the asset if `text` is a zero amount such as `0.00 USD`, which [`Self::amount`] refuses to parse.
+    /// Returns the asset if `text` is a zero amount such as `0.00 USD`, which [`Self::resolve_amount`] refuses to
+    /// parse.
     pub(crate) fn asset_of_zero_amount(&self, text: &str) -> Option<AssetType> {
         let (number, asset) = self.names.split_amount("amount", text).ok()?;
         let is_zero = number.starts_with('0') && number.replacen('.', "", 1).bytes().all(|digit| digit == b'0');
-        self.names.asset("amount", asset).ok().filter(|_| is_zero)
+        self.names.resolve_asset("amount", asset).ok().filter(|_| is_zero)
     }
 
     fn parse_number_and_asset(&self, field: &str, text: &str) -> Result<(DecimalAmount, AssetType), Problem> {
         let invalid = |reason: &dyn Display| Problem::bad_request(field, reason.to_string());
         let (number, asset) = self.names.split_amount(field, text)?;
         let number: DecimalAmount = number.parse().map_err(|fault: AmountFault| invalid(&fault))?;
-        Ok((number, self.names.asset(field, asset)?))
+        Ok((number, self.names.resolve_asset(field, asset)?))
     }
 
     fn is_recent(&self, cached: &CachedAsset) -> bool {
@@ -308,10 +309,10 @@ impl AssetCache {
     async fn fetch(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
         let queries =
             self.status_queries.acquire(*blake3::hash(&ledger::identifier::canonical_bytes(asset)).as_bytes());
-        queries.fetch(self.query(asset)).await
+        queries.fetch(self.fetch_and_cache(asset)).await
     }
 
-    async fn query(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
+    async fn fetch_and_cache(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
         let (fetched_at, generation) = (Instant::now(), self.invalidation_count.load(Ordering::Relaxed));
         let previous = self.cache.lock().get(asset).cloned();
         let status = self.fetch_status(asset, previous.as_ref().map(|cached_asset| &cached_asset.status)).await?;

@@ -32,15 +32,15 @@ const CLOCK_JUMP_THRESHOLD_MS: u64 = 60_000;
 /// close to the last batch's log time.
 const CLOCK_TOLERANCE_MS: u64 = 5_000;
 /// How long a caller waits for the ledger's time to advance.
-const ADVANCE_TIMEOUT: Duration = Duration::from_secs(3);
+const LOG_TIME_ADVANCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A comparison of the local clock with the ledger's.
 #[derive(Debug, Clone, Copy)]
-struct Calibration {
+struct ClockCalibration {
     measured_at: Instant,
     local_time: LogTime,
     /// The offset to add to the local clock to get the ledger's clock.
-    offset_ms: i64,
+    ledger_clock_offset_ms: i64,
 }
 
 /// Determines the current business date from log time.
@@ -51,7 +51,7 @@ pub(crate) struct Calendar {
     business_days: watch::Sender<Arc<BusinessDays>>,
     /// The latest log time seen, in milliseconds.
     latest_log_time_ms: AtomicU64,
-    calibration: Mutex<Option<Calibration>>,
+    calibration: Mutex<Option<ClockCalibration>>,
     /// Allows only one request to advance log time to be in flight.
     advance_lock: tokio::sync::Mutex<()>,
 }
@@ -112,7 +112,7 @@ impl Calendar {
     }
 
     /// Returns a timestamp for history entries: the local time, corrected if the local clock is known to be wrong.
-    pub(crate) fn timestamp(&self) -> LogTime {
+    pub(crate) fn corrected_local_time(&self) -> LogTime {
         let (local_time, estimate) = (self.client.now(), self.estimated_time());
         if local_time.unix_millis().abs_diff(estimate.unix_millis()) > CLOCK_JUMP_THRESHOLD_MS {
             estimate
@@ -130,17 +130,18 @@ impl Calendar {
     /// Compares the local clock with the ledger's after startup or a clock jump. Otherwise a desk with a slow clock
     /// would never advance the ledger to the next day.
     pub(crate) async fn calibrate(&self) -> Result<(), Problem> {
-        self.advance_log_time_if(|| self.offset_ms().is_none()).await
+        self.advance_log_time_if(|| self.ledger_clock_offset_ms().is_none()).await
     }
 
     /// Estimates the current time on the nodes' clocks.
     pub(crate) fn estimated_time(&self) -> LogTime {
-        let corrected_ms = self.client.now().unix_millis().saturating_add_signed(self.offset_ms().unwrap_or_default());
+        let corrected_ms =
+            self.client.now().unix_millis().saturating_add_signed(self.ledger_clock_offset_ms().unwrap_or_default());
         LogTime::from_unix_millis(corrected_ms).max(self.ledger_time())
     }
 
     /// Returns the ledger's clock offset, or `None` if the local clock has not been calibrated or has jumped since.
-    fn offset_ms(&self) -> Option<i64> {
+    fn ledger_clock_offset_ms(&self) -> Option<i64> {
         let (local_time, mut calibration) = (self.client.now(), self.calibration.lock());
         calibration.take_if(|it| {
             it.local_time
@@ -152,9 +153,10 @@ impl Calendar {
         if calibration.is_none()
             && local_time.unix_millis().abs_diff(self.ledger_time().unix_millis()) <= CLOCK_TOLERANCE_MS
         {
-            *calibration = Some(Calibration { measured_at: Instant::now(), local_time, offset_ms: 0 });
+            *calibration =
+                Some(ClockCalibration { measured_at: Instant::now(), local_time, ledger_clock_offset_ms: 0 });
         }
-        calibration.map(|it| it.offset_ms)
+        calibration.map(|it| it.ledger_clock_offset_ms)
     }
 
     fn observe_log_time(&self, time: LogTime) -> LogTime {
@@ -173,7 +175,7 @@ impl Calendar {
             if is_needed() { self.force_new_batch().await } else { Ok(()) }
         };
         let reason = "the ledger's time is unavailable: check that a majority of its nodes is running, and retry";
-        let result = timeout(ADVANCE_TIMEOUT, Box::pin(advance)).await.ok().and_then(Result::ok);
+        let result = timeout(LOG_TIME_ADVANCE_TIMEOUT, Box::pin(advance)).await.ok().and_then(Result::ok);
         result.ok_or_else(|| Problem::new(ProblemKind::Unreachable, reason))
     }
 
@@ -193,7 +195,8 @@ impl Calendar {
         // rather than too late.
         let (ledger, local_time) = (time.plus_millis(saturating::millis(sent_at.elapsed())), self.client.now());
         let offset_ms = ledger.unix_millis().wrapping_sub(local_time.unix_millis()).cast_signed();
-        *self.calibration.lock() = Some(Calibration { measured_at: Instant::now(), local_time, offset_ms });
+        *self.calibration.lock() =
+            Some(ClockCalibration { measured_at: Instant::now(), local_time, ledger_clock_offset_ms: offset_ms });
         Ok(())
     }
 }

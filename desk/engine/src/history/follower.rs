@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::base::error::DeskFault;
 use crate::base::keyed::{EntryHandle, RefCountedMap};
 use crate::base::recent_activity::RecentActivity;
-use crate::base::shared_read::SharedRead;
+use crate::base::shared_read::CoalescedRead;
 use crate::history::assets::AssetCache;
 use crate::history::journal::{FollowedLedger, Journal};
 use crate::history::names::NameRegistry;
@@ -44,15 +44,15 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a read waits for the journal to catch up with the ledger.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a read that needs only the journal waits for confirmation that the journal is current.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+const STALENESS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the follower stopped reading from a node.
-enum Interruption {
+enum StreamInterruption {
     Retryable(Problem),
     Fatal(DeskFault),
 }
 
-impl From<Problem> for Interruption {
+impl From<Problem> for StreamInterruption {
     fn from(problem: Problem) -> Self {
         match LedgerMismatch::of(&problem) {
             Some(LedgerMismatch::OtherIncarnation) => Self::Fatal(DeskFault::IncarnationChanged(problem)),
@@ -62,17 +62,17 @@ impl From<Problem> for Interruption {
     }
 }
 
-fn classify_journal_error(problem: Problem) -> Interruption {
+fn classify_journal_error(problem: Problem) -> StreamInterruption {
     match problem.kind == ProblemKind::Overloaded {
         // Retry if the journal is only locked by another process.
-        true => Interruption::Retryable(problem),
-        false => Interruption::Fatal(DeskFault::Journal(problem)),
+        true => StreamInterruption::Retryable(problem),
+        false => StreamInterruption::Fatal(DeskFault::JournalFailed(problem)),
     }
 }
 
 /// Writes the ledger's events into the journal, and publishes its progress.
 #[derive(Debug)]
-pub struct Follower {
+pub struct LedgerFollower {
     client: Client,
     journal: Arc<Journal>,
     names: Arc<NameRegistry>,
@@ -81,7 +81,7 @@ pub struct Follower {
     /// The number of the last batch whose events have been written to the journal.
     last_written_batch: watch::Sender<u64>,
     /// A shared query for the number of the ledger's latest batch.
-    latest_batch_query: SharedRead<Result<u64, Problem>>,
+    latest_batch_query: CoalescedRead<Result<u64, Problem>>,
     /// Whether the desk has verified that the ledger contains all of the history in the journal.
     is_ledger_verified: watch::Sender<bool>,
     /// Whether the operator has asserted that the ledger contains the journal's history. The assertion is used only if
@@ -99,7 +99,7 @@ pub struct Follower {
     placeholder_party: Party,
 }
 
-impl Follower {
+impl LedgerFollower {
     pub(crate) fn new(
         client: &Client,
         journal: &Arc<Journal>,
@@ -117,7 +117,7 @@ impl Follower {
             assets: Arc::clone(assets),
             recent_activity: Arc::clone(recent_activity),
             last_written_batch: watch::Sender::new(0),
-            latest_batch_query: SharedRead::default(),
+            latest_batch_query: CoalescedRead::default(),
             is_ledger_verified: watch::Sender::new(false),
             is_continuity_assumed: AtomicBool::new(false),
             streamed_parties: watch::Sender::default(),
@@ -133,7 +133,7 @@ impl Follower {
     }
 
     /// Returns a lower bound on the position of any event that the journal has yet to read.
-    pub(crate) fn next_event_position_min(&self) -> u64 {
+    pub(crate) fn unread_event_position_min(&self) -> u64 {
         let gap_ends = self.journal.gaps().iter().map(|gap| gap.until.sequence).max();
         first_event_position(self.recent_activity.log_size().max(gap_ends.unwrap_or_default()))
     }
@@ -177,11 +177,13 @@ impl Follower {
     ) -> Result<Option<bool>, Problem> {
         let end = JournalEnd { head: Some(head), last_event: None, is_same_incarnation: Some(is_same_incarnation) };
         Ok(match continuity::check_continuity(&self.client, &end, newest).await? {
-            LedgerContinuity::HasHead => Some(true),
+            LedgerContinuity::ContainsJournalHead => Some(true),
             // The transactions match, but the batch numbers may differ. Accept this only if the head's batch has been
             // pruned, because its number then no longer matters.
-            LedgerContinuity::HasTransactions => Some(head.batch < retained_history_start(&self.client).await?.batch),
-            LedgerContinuity::HasLastEvent | LedgerContinuity::Unverifiable => None,
+            LedgerContinuity::ContainsJournalTransactions => {
+                Some(head.batch < retained_history_start(&self.client).await?.batch)
+            }
+            LedgerContinuity::ContainsLastJournalEvent | LedgerContinuity::Unverifiable => None,
             LedgerContinuity::Diverged => Some(false),
         })
     }
@@ -218,8 +220,8 @@ impl Follower {
     /// Waits briefly for the journal to catch up with the ledger, and returns a warning if it may still be stale. Used
     /// by reads that need only the journal.
     pub(crate) async fn staleness_warning(&self) -> Option<String> {
-        let is_current =
-            self.outage_reason().is_none() && timeout(CONFIRM_TIMEOUT, self.wait_until_caught_up()).await == Ok(Ok(()));
+        let is_current = self.outage_reason().is_none()
+            && timeout(STALENESS_CHECK_TIMEOUT, self.wait_until_caught_up()).await == Ok(Ok(()));
         (!is_current).then(|| {
             format!(
                 "the ledger is not responding: this result is as of batch {}, and may since have changed or been \
@@ -254,13 +256,13 @@ impl Follower {
     pub(crate) async fn run(&self) -> DeskFault {
         let mut followed_ledger = match self.journal.followed_ledger().await {
             Ok(followed_ledger) => followed_ledger,
-            Err(problem) => return DeskFault::Journal(problem),
+            Err(problem) => return DeskFault::JournalFailed(problem),
         };
         loop {
             match self.follow_one_node(&mut followed_ledger).await {
                 Ok(()) => {}
-                Err(Interruption::Fatal(fault)) => return fault,
-                Err(Interruption::Retryable(problem)) => {
+                Err(StreamInterruption::Fatal(fault)) => return fault,
+                Err(StreamInterruption::Retryable(problem)) => {
                     self.set_outage(Some(format!("the desk cannot follow the ledger: {problem}")));
                     sleep(RECONNECT_PAUSE).await;
                 }
@@ -269,7 +271,7 @@ impl Follower {
     }
 
     /// Streams events from one node. Returns `Ok` if the follower should reconnect immediately.
-    async fn follow_one_node(&self, followed: &mut FollowedLedger) -> Result<(), Interruption> {
+    async fn follow_one_node(&self, followed: &mut FollowedLedger) -> Result<(), StreamInterruption> {
         let mut parties = self.names.watch_followed_parties();
         let requested_parties = parties.borrow_and_update().clone();
         let ResumedStream { events, next_batch, incarnation } =
@@ -344,7 +346,7 @@ impl Follower {
         let proposals =
             batches.iter().flat_map(|batch| &batch.events).filter(|event| event.kind == EventKind::Proposed);
         let proposals: Vec<_> = proposals.filter_map(|event| event.terms).collect();
-        self.journal.add(batches).await?;
+        self.journal.append_batches(batches).await?;
         for proposal_waiters in
             proposals.iter().filter_map(|terms| self.proposal_waiters.get_if_present(terms.as_bytes()))
         {

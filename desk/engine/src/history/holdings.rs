@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use client::holdings::{OUTPUTS_PER_PAGE, OutputAccumulator, accumulate};
+use client::holdings::{OUTPUTS_PER_PAGE, OutputAccumulator, accumulate_unspent_outputs};
 use client::{Client, Consistency, Total};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::view::LiveOutput;
@@ -95,7 +95,7 @@ pub enum CachedBalances {
     /// The balances are current, as far as the desk has followed the ledger.
     Current(Arc<HoldingBalances>),
     /// The balances were computed at this time, and the ledger has advanced since.
-    AsOf(Arc<HoldingBalances>, LogTime),
+    StaleAsOf(Arc<HoldingBalances>, LogTime),
     /// The first computation is still running.
     Computing,
 }
@@ -111,7 +111,7 @@ struct BalanceCacheEntry {
 struct BalanceSnapshot {
     balances: Arc<HoldingBalances>,
     /// The number of transactions in the ledger's log when the balance computation started.
-    ledger_size: Sequence,
+    ledger_transaction_count: Sequence,
     computed_at: LogTime,
 }
 
@@ -143,7 +143,7 @@ impl Holdings {
 
     /// Returns a party's balances, and the head at which they were read.
     pub(crate) async fn balances_with_head(&self, party: &Party) -> Result<(HoldingBalances, Head), Problem> {
-        let (tally, head) = accumulate::<HoldingTally>(&self.client, party).await?;
+        let (tally, head) = accumulate_unspent_outputs::<HoldingTally>(&self.client, party).await?;
         Ok((tally.into_balances(), head))
     }
 
@@ -163,8 +163,10 @@ impl Holdings {
             .entry(*party)
             .or_insert(BalanceCacheEntry { last_snapshot: None, next_recompute_at: Some(Instant::now()) });
         let cached_balances = match entry.last_snapshot.clone() {
-            Some(last) if last.ledger_size >= ledger_size => return Ok(CachedBalances::Current(last.balances)),
-            Some(last) => CachedBalances::AsOf(last.balances, last.computed_at),
+            Some(last) if last.ledger_transaction_count >= ledger_size => {
+                return Ok(CachedBalances::Current(last.balances));
+            }
+            Some(last) => CachedBalances::StaleAsOf(last.balances, last.computed_at),
             None => CachedBalances::Computing,
         };
         if entry.next_recompute_at.take_if(|next_recount_at| *next_recount_at <= Instant::now()).is_some() {
@@ -181,7 +183,8 @@ impl Holdings {
             entry.next_recompute_at = Some(Instant::now());
             // The error is ignored, because the web UI itself reports that no node responds.
             if let Ok(balances) = balances {
-                entry.last_snapshot = Some(BalanceSnapshot { balances, ledger_size, computed_at: time });
+                entry.last_snapshot =
+                    Some(BalanceSnapshot { balances, ledger_transaction_count: ledger_size, computed_at: time });
                 entry.next_recompute_at = Some(Instant::now() + started_at.elapsed() * RECOMPUTE_PAUSE_FACTOR);
             }
         }

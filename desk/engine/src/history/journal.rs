@@ -26,7 +26,7 @@ use rusqlite::Connection;
 use tokio::sync::watch;
 
 use crate::base::disk::DeskDisk;
-use crate::base::error::{DeskFault, disk_failed};
+use crate::base::error::{DeskFault, report_storage_failure};
 use crate::base::sqlite::{Database, is_locked};
 use crate::model::record::SettlementRecord;
 
@@ -94,12 +94,12 @@ impl Journal {
 
     /// Returns one page of the settlements or events that match `search`.
     pub async fn search(&self, search: JournalSearch) -> Result<JournalPage, Problem> {
-        self.run(move |tables| tables.search(&search)).await
+        self.run_database_job(move |tables| tables.search(&search)).await
     }
 
     /// Finds the settlement of the event at `position`, and returns that settlement's most recent events, oldest first.
     pub async fn settlement_history_at(&self, position: u64) -> Result<Vec<SettlementRecord>, Problem> {
-        self.run(move |tables| tables.settlement_history_at(position)).await
+        self.run_database_job(move |tables| tables.settlement_history_at(position)).await
     }
 
     /// Returns the first `limit` events in the range `positions`.
@@ -108,21 +108,23 @@ impl Journal {
         positions: Range<u64>,
         limit: usize,
     ) -> Result<Vec<SettlementRecord>, Problem> {
-        self.run(move |tables| tables.events_in_range(positions, limit)).await
+        self.run_database_job(move |tables| tables.events_in_range(positions, limit)).await
     }
 
     /// The position of the newest event, if there is any.
-    pub async fn last_position(&self) -> Result<Option<u64>, Problem> {
-        Ok(self.last_event().await?.map(|record| record.position))
+    pub async fn last_event_position(&self) -> Result<Option<u64>, Problem> {
+        Ok(self.last_event().await?.map(|record| record.journal_position))
     }
 
     pub(crate) async fn last_event(&self) -> Result<Option<SettlementRecord>, Problem> {
-        self.run_unverified(|tables| tables.query_one("SELECT record FROM events ORDER BY position DESC LIMIT 1", []))
-            .await
+        self.run_database_job_unverified(|tables| {
+            tables.query_one("SELECT record FROM events ORDER BY position DESC LIMIT 1", [])
+        })
+        .await
     }
 
     pub(crate) async fn event_at(&self, position: u64) -> Result<Option<SettlementRecord>, Problem> {
-        self.run(move |tables| tables.event_at(position)).await
+        self.run_database_job(move |tables| tables.event_at(position)).await
     }
 
     /// Returns the current state of the settlement with a party's reference. Fails if the reference was submitted and
@@ -133,7 +135,7 @@ impl Journal {
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
         let reference = reference.clone();
-        match self.run(move |tables| tables.find_by_reference(&party, &reference)).await? {
+        match self.run_database_job(move |tables| tables.find_by_reference(&party, &reference)).await? {
             ReferenceState::Unused => Ok(None),
             ReferenceState::Used(record) => Ok(Some(*record)),
             ReferenceState::OutcomePruned(transaction) => Err(Problem::new(
@@ -151,7 +153,7 @@ impl Journal {
         &self,
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<bool, Problem> {
-        self.run(move |tables| {
+        self.run_database_job(move |tables| {
             references.iter().try_fold(true, |all_unused, (party, reference)| {
                 Ok(all_unused && matches!(tables.find_by_reference(party, reference)?, ReferenceState::Unused))
             })
@@ -160,15 +162,15 @@ impl Journal {
     }
 
     pub(crate) async fn find_by_terms(&self, terms: TermsId) -> Result<Option<SettlementRecord>, Problem> {
-        self.run(move |tables| tables.find_by_terms(&terms)).await
+        self.run_database_job(move |tables| tables.find_by_terms(&terms)).await
     }
 
     pub(crate) async fn parties_using_reference(&self, reference: SettlementReference) -> Result<Vec<Party>, Problem> {
-        self.run(move |tables| tables.parties_using_reference(&reference)).await
+        self.run_database_job(move |tables| tables.parties_using_reference(&reference)).await
     }
 
     pub(crate) async fn followed_ledger(&self) -> Result<FollowedLedger, Problem> {
-        self.run_unverified(|tables| tables.followed_ledger()).await
+        self.run_database_job_unverified(|tables| tables.followed_ledger()).await
     }
 
     pub(crate) fn marker_index(&self) -> &MarkerIndex {
@@ -188,7 +190,7 @@ impl Journal {
     }
 
     /// Appends the events of the next batches to the journal.
-    pub(crate) async fn add(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
+    pub(crate) async fn append_batches(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
         let head = batches.last().map(|last| last.head);
         self.add_batches(batches, head).await
     }
@@ -210,13 +212,13 @@ impl Journal {
             }
             Ok(())
         };
-        self.run_unverified(add).await
+        self.run_database_job_unverified(add).await
     }
 
     /// Checkpoints the write-ahead log, so that a plain copy of the journal file includes the latest changes.
     pub(crate) async fn checkpoint(&self) -> Result<(), Problem> {
         match self.needs_checkpoint.swap(false, Ordering::Relaxed) {
-            true => self.run_unverified(|tables| file::checkpoint(tables.connection)).await,
+            true => self.run_database_job_unverified(|tables| file::checkpoint(tables.connection)).await,
             false => Ok(()),
         }
     }
@@ -226,29 +228,29 @@ impl Journal {
         transaction: TransactionId,
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<(), Problem> {
-        self.run(move |tables| tables.record_pruned_outcome(&transaction, &references)).await
+        self.run_database_job(move |tables| tables.record_pruned_outcome(&transaction, &references)).await
     }
 
     pub(crate) async fn was_counted_in_minor_units(&self, asset: AssetType) -> Result<bool, Problem> {
-        self.run(move |tables| tables.was_counted_in_minor_units(&asset)).await
+        self.run_database_job(move |tables| tables.was_counted_in_minor_units(&asset)).await
     }
 
     pub(crate) async fn set_counted_in_minor_units(&self, asset: AssetType) -> Result<(), Problem> {
-        self.run(move |tables| tables.set_counted_in_minor_units(&asset)).await
+        self.run_database_job(move |tables| tables.set_counted_in_minor_units(&asset)).await
     }
 
     /// Runs a database job after all previously submitted jobs. Fails if the journal is not verified yet.
-    async fn run<T: Send + 'static>(
+    async fn run_database_job<T: Send + 'static>(
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
         self.check_verified()?;
-        self.run_unverified(job).await
+        self.run_database_job_unverified(job).await
     }
 
     /// Runs a database job even if the journal is not verified against the ledger yet. The verification itself needs
     /// this.
-    async fn run_unverified<T: Send + 'static>(
+    async fn run_database_job_unverified<T: Send + 'static>(
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
@@ -261,11 +263,14 @@ impl Journal {
                 has_proposals_without_reference: &has_unnamed_proposals,
             })
         });
-        result.await.map_err(|error| disk_failed("journal", error))?.map_err(|fault| match is_locked(&fault) {
-            true => {
-                Problem::new(ProblemKind::Overloaded, format!("the desk's journal: {}", file::explain_error(&fault)))
+        result.await.map_err(|error| report_storage_failure("journal", error))?.map_err(|fault| {
+            match is_locked(&fault) {
+                true => Problem::new(
+                    ProblemKind::Overloaded,
+                    format!("the desk's journal: {}", file::explain_error(&fault)),
+                ),
+                false => report_storage_failure("journal", file::explain_error(&fault)),
             }
-            false => disk_failed("journal", file::explain_error(&fault)),
         })
     }
 }

@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ledger::{EventKind, Party, SettlementReference};
 use proto::{Problem, ProblemKind};
 
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::journal::{Journal, SettlementFilter};
 use crate::history::names::NameRegistry;
 use crate::history::warnings::PruningWarnings;
@@ -35,8 +35,8 @@ pub struct SettlementLookup {
     client: Client,
     journal: Arc<Journal>,
     names: Arc<NameRegistry>,
-    follower: Arc<Follower>,
-    warnings: Arc<PruningWarnings>,
+    follower: Arc<LedgerFollower>,
+    pruning_warnings: Arc<PruningWarnings>,
 }
 
 impl SettlementLookup {
@@ -44,7 +44,7 @@ impl SettlementLookup {
         client: &Client,
         journal: &Arc<Journal>,
         names: &Arc<NameRegistry>,
-        follower: &Arc<Follower>,
+        follower: &Arc<LedgerFollower>,
         warnings: &Arc<PruningWarnings>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -52,7 +52,7 @@ impl SettlementLookup {
             journal: Arc::clone(journal),
             names: Arc::clone(names),
             follower: Arc::clone(follower),
-            warnings: Arc::clone(warnings),
+            pruning_warnings: Arc::clone(warnings),
         })
     }
 
@@ -66,8 +66,8 @@ impl SettlementLookup {
     ) -> Result<SettlementFilter, Problem> {
         Ok(SettlementFilter {
             visibility: visibility.clone(),
-            party: party.map(|text| self.names.party("party", &text)).transpose()?,
-            asset: asset.map(|text| self.names.asset("asset", &text)).transpose()?,
+            party: party.map(|text| self.names.resolve_party("party", &text)).transpose()?,
+            asset: asset.map(|text| self.names.resolve_asset("asset", &text)).transpose()?,
             reference: reference
                 .map(|text| parse_reference_forms("reference", &text).map(|forms| forms.as_written().clone()))
                 .transpose()?,
@@ -105,9 +105,9 @@ impl SettlementLookup {
         party: Option<String>,
     ) -> Result<FoundSettlement, Problem> {
         let request_signatures = async {
-            let named_party = party.as_ref().and_then(|party| self.names.party("party", party).ok());
+            let named_party = party.as_ref().and_then(|party| self.names.resolve_party("party", party).ok());
             let (_, record) = self
-                .journal_matches(visibility, parse_reference_forms("reference", text).ok()?.plain(), named_party)
+                .find_all_in_journal(visibility, parse_reference_forms("reference", text).ok()?.plain(), named_party)
                 .await
                 .ok()?
                 .pop()?;
@@ -129,12 +129,12 @@ impl SettlementLookup {
         party: Option<String>,
     ) -> Result<FoundSettlement, Problem> {
         let reference = reference.clone();
-        let named_party = party.map(|party| self.names.party("party", &party)).transpose()?;
-        let mut found = self.journal_matches(visibility, &reference, named_party).await?;
+        let named_party = party.map(|party| self.names.resolve_party("party", &party)).transpose()?;
+        let mut found = self.find_all_in_journal(visibility, &reference, named_party).await?;
         let mut warning = None;
         if found.iter().all(|(_, record)| record.status() != SettlementStatus::Settled) {
             self.follower.wait_until_caught_up().await?;
-            found = self.journal_matches(visibility, &reference, named_party).await?;
+            found = self.find_all_in_journal(visibility, &reference, named_party).await?;
         } else {
             warning = self.follower.staleness_warning().await;
         }
@@ -153,12 +153,14 @@ impl SettlementLookup {
                 followed_parties.try_for_each(|party| self.names.check_readable(party))?;
                 let mut not_found =
                     Problem::not_found("settlement with the reference", visible_text(reference.as_str()));
-                for warning in self.warnings.for_unused_reference(unchecked_parties).await {
+                for warning in self.pruning_warnings.for_unused_reference(unchecked_parties).await {
                     not_found.message = format!("{} is known, but {warning}", not_found.message);
                 }
                 Err(not_found)
             }
-            [first, others @ ..] if others.iter().all(|(_, other)| other.position == first.1.position) => {
+            [first, others @ ..]
+                if others.iter().all(|(_, other)| other.journal_position == first.1.journal_position) =>
+            {
                 Ok(FoundSettlement { party: first.0, record: first.1.clone(), warning })
             }
             several => {
@@ -174,7 +176,7 @@ impl SettlementLookup {
 
     /// Returns the journal's settlements for which the named party, or else any of the desk's parties, used
     /// `reference`.
-    async fn journal_matches(
+    async fn find_all_in_journal(
         &self,
         visibility: &Visibility,
         reference: &SettlementReference,
@@ -267,7 +269,7 @@ impl SettlementLookup {
             if status.found.is_some() {
                 status = self.fetch_reference_status(party, reference).await?;
             }
-            Ok((self.settlement_for_status(party, reference, &status).await?, status.forgotten))
+            Ok((self.find_by_reference_status(party, reference, &status).await?, status.forgotten))
         })
         .await
     }
@@ -314,14 +316,14 @@ impl SettlementLookup {
                     .find_reference(&party, reference)
                     .map_or(reference, |(stored_reference, _)| stored_reference);
                 let status = Box::pin(self.fetch_reference_status(party, stored_reference)).await?;
-                Ok(Some(ended_proposal(&record, &status).unwrap_or(record)))
+                Ok(Some(apply_proposal_end_event(&record, &status).unwrap_or(record)))
             }
             Err(error) if error.kind == ProblemKind::OutcomeUnknown => {
                 let status = Box::pin(self.fetch_reference_status(party, reference)).await?;
                 if status.found.is_none() && status.forgotten.is_some() {
                     return Err(error);
                 }
-                Box::pin(self.record_from_status(&status)).await
+                Box::pin(self.build_record_from_status(&status)).await
             }
             recorded => recorded,
         }
@@ -333,10 +335,10 @@ impl SettlementLookup {
         party: Party,
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
-        self.settlement_for_status(party, reference, &self.fetch_reference_status(party, reference).await?).await
+        self.find_by_reference_status(party, reference, &self.fetch_reference_status(party, reference).await?).await
     }
 
-    async fn settlement_for_status(
+    async fn find_by_reference_status(
         &self,
         party: Party,
         reference: &SettlementReference,
@@ -349,7 +351,7 @@ impl SettlementLookup {
                 return Ok(Some(record));
             }
         }
-        self.record_from_status(status).await
+        self.build_record_from_status(status).await
     }
 
     async fn fetch_reference_status(
@@ -361,11 +363,11 @@ impl SettlementLookup {
     }
 
     /// Builds a settlement record from the reference status that the ledger retains.
-    async fn record_from_status(&self, status: &ReferenceStatus) -> Result<Option<SettlementRecord>, Problem> {
+    async fn build_record_from_status(&self, status: &ReferenceStatus) -> Result<Option<SettlementRecord>, Problem> {
         let found =
-            status.found.as_ref().and_then(|(event, head)| SettlementRecord::after_event(None, event, head.into()));
+            status.found.as_ref().and_then(|(event, head)| SettlementRecord::apply_event(None, event, head.into()));
         let Some(record) = found else { return Ok(None) };
-        if let Some(ended) = ended_proposal(&record, status) {
+        if let Some(ended) = apply_proposal_end_event(&record, status) {
             return Ok(Some(ended));
         }
         let record = self.refresh_proposal(record).await?;
@@ -376,13 +378,15 @@ impl SettlementLookup {
         };
         // Query the reference again, because the proposal was closed and its terms were pruned after the first query.
         let status = self.fetch_reference_status(*party, reference).await?;
-        Ok(Some(ended_proposal(&record, &status).unwrap_or(record)))
+        Ok(Some(apply_proposal_end_event(&record, &status).unwrap_or(record)))
     }
 
     /// Updates the record of an open proposal that is not in the journal to its current state on the ledger. Before
     /// protocol 7, a reference's status does not include the closing event, so this separate query is needed.
     async fn refresh_proposal(&self, record: SettlementRecord) -> Result<SettlementRecord, Problem> {
-        let Some(terms) = record.terms.filter(|_| record.status() == SettlementStatus::Open) else { return Ok(record) };
+        let Some(terms) = record.terms_id.filter(|_| record.status() == SettlementStatus::Open) else {
+            return Ok(record);
+        };
         let (event, transaction) = match self.client.terms_status(&terms, Consistency::Linearizable).await? {
             TermsStatus::Settled(by) => (EventKind::Settled, by),
             TermsStatus::Rejected(by) => (EventKind::Rejected, by),
@@ -401,15 +405,15 @@ impl SettlementLookup {
             .find(|closing_event| closing_event.terms == Some(terms) && closing_event.kind == event)
             .zip(event_time);
         let closing_event = closing_event
-            .and_then(|(event, event_time)| SettlementRecord::after_event(Some(record.clone()), &event, event_time));
+            .and_then(|(event, event_time)| SettlementRecord::apply_event(Some(record.clone()), &event, event_time));
         Ok(closing_event.unwrap_or(record))
     }
 }
 
 /// Returns the proposal's record after the event that ended it, if the ledger reports such an event.
-fn ended_proposal(proposal: &SettlementRecord, status: &ReferenceStatus) -> Option<SettlementRecord> {
-    let (event, head) = status.ended.as_ref().filter(|(event, _)| event.terms == proposal.terms)?;
-    SettlementRecord::after_event(Some(without_allocations(proposal.clone())), event, head.into())
+fn apply_proposal_end_event(proposal: &SettlementRecord, status: &ReferenceStatus) -> Option<SettlementRecord> {
+    let (event, head) = status.ended.as_ref().filter(|(event, _)| event.terms == proposal.terms_id)?;
+    SettlementRecord::apply_event(Some(without_allocations(proposal.clone())), event, head.into())
 }
 
 /// Returns the proposal's record with its allocations removed. The record's status is then `unknown` until an event

@@ -25,9 +25,9 @@ use seams::sync::Mutex;
 use tokio::sync::watch;
 
 use crate::base::disk::DeskDisk;
-use crate::base::error::{DeskFault, EngineError, disk_failed};
+use crate::base::error::{DeskFault, EngineError, report_storage_failure};
 use crate::base::keys::KeyService;
-use crate::base::shared_read::SharedRead;
+use crate::base::shared_read::CoalescedRead;
 use bindings::{NameBinding, NameBindings};
 use party_keys::PartyKeys;
 use review::{NameSources, REBINDING_ADVICE, ReconciledNames};
@@ -44,10 +44,10 @@ pub struct NameRegistry {
     client: Client,
     disk: Arc<dyn DeskDisk>,
     address_book_file: PathBuf,
-    keys: Arc<dyn KeyService>,
+    key_service: Arc<dyn KeyService>,
     /// The name-to-party bindings, with the key names and external parties that they derive from. The lock also
     /// serialises changes to the address book.
-    state: Mutex<NameState>,
+    state: Mutex<NameRegistryState>,
     bindings_file: PathBuf,
     address_book: watch::Sender<Arc<AddressBook>>,
     warnings: watch::Sender<Vec<NameWarning>>,
@@ -60,7 +60,7 @@ pub struct NameRegistry {
     followed_parties_file: PathBuf,
     credentials_file: PathBuf,
     secrets_directory: PathBuf,
-    policy_query: SharedRead<Result<Arc<[PolicyStatus]>, Problem>>,
+    policy_query: CoalescedRead<Result<Arc<[PolicyStatus]>, Problem>>,
     key_change_count: watch::Sender<u64>,
     /// The party file errors that were last logged, so that they are not logged again. The lock is held while the party
     /// files are reloaded.
@@ -69,7 +69,7 @@ pub struct NameRegistry {
 }
 
 #[derive(Debug)]
-struct NameState {
+struct NameRegistryState {
     /// The party of each key, by key name.
     parties_by_key_name: BTreeMap<String, Party>,
     /// The externally signing parties that `followed.txt` lists.
@@ -110,13 +110,13 @@ impl NameRegistry {
         let names = Arc::new_cyclic(|weak_self| Self {
             weak_self: Weak::clone(weak_self),
             secrets_directory: directory.join(marker_secret::SECRETS_DIRECTORY),
-            policy_query: SharedRead::default(),
+            policy_query: CoalescedRead::default(),
             key_change_count: watch::Sender::default(),
             logged_party_file_errors: Mutex::default(),
             client: client.clone(),
             credentials_file: directory.join("passes.txt"),
             disk: Arc::clone(disk),
-            state: Mutex::new(NameState {
+            state: Mutex::new(NameRegistryState {
                 parties_by_key_name: own_parties,
                 external_parties,
                 bindings,
@@ -134,7 +134,7 @@ impl NameRegistry {
             parties_missing_keys: watch::Sender::default(),
             followed_parties: watch::Sender::new(followed),
             address_book_file: file,
-            keys,
+            key_service: keys,
             bindings_file,
             followed_parties_file: followed_file,
         });
@@ -146,12 +146,12 @@ impl NameRegistry {
         Ok(names)
     }
 
-    fn lock(&self) -> MutexGuard<'_, NameState> {
+    fn lock(&self) -> MutexGuard<'_, NameRegistryState> {
         self.state.lock()
     }
 
     /// Reloads the address book, saves its name bindings, and only then publishes it.
-    fn refresh(&self, state: &mut NameState) -> Result<(), DeskFault> {
+    fn refresh(&self, state: &mut NameRegistryState) -> Result<(), DeskFault> {
         let read = |base| self.disk.read_address_book(&self.address_book_file, base);
         let sources = NameSources {
             parties_by_key_name: &state.parties_by_key_name,
@@ -204,21 +204,21 @@ impl NameRegistry {
     ///
     /// # Errors
     /// Fails if the text identifies no party. The error names `field`.
-    pub fn party(&self, field: &str, text: &str) -> Result<Party, Problem> {
+    pub fn resolve_party(&self, field: &str, text: &str) -> Result<Party, Problem> {
         let reason = |fault: NameFault| self.warning_for(text).unwrap_or_else(|| fault.to_string());
         self.address_book().party(text).map_err(|fault| Problem::bad_request(field, reason(fault)))
     }
 
     /// Splits an amount such as `1000.50 USD` into its number and its asset.
     pub(crate) fn split_amount<'a>(&self, field: &str, text: &'a str) -> Result<(&'a str, &'a str), Problem> {
-        amount::split(&self.address_book(), text).map_err(|reason| Problem::bad_request(field, reason))
+        amount::split_number_and_asset(&self.address_book(), text).map_err(|reason| Problem::bad_request(field, reason))
     }
 
     /// Resolves `SYMBOL@ISSUER`, or a symbol from the address book, to an asset type.
     ///
     /// # Errors
     /// Fails if the text identifies no asset. The error names `field`.
-    pub fn asset(&self, field: &str, text: &str) -> Result<AssetType, Problem> {
+    pub fn resolve_asset(&self, field: &str, text: &str) -> Result<AssetType, Problem> {
         self.address_book().asset(text).map_err(|fault| Problem::bad_request(field, fault.to_string()))
     }
 
@@ -256,7 +256,7 @@ impl NameRegistry {
     /// Starts recording the events of an externally signing party in the journal. Blocks on disk I/O.
     pub fn follow(&self, party: Party) -> Result<(), Problem> {
         let mut state = self.lock();
-        let disk_error = |fault: &dyn std::fmt::Display| disk_failed("list of followed parties", fault);
+        let disk_error = |fault: &dyn std::fmt::Display| report_storage_failure("list of followed parties", fault);
         let mut listed_parties =
             read_followed_parties(&*self.disk, &self.followed_parties_file).map_err(|fault| disk_error(&fault))?;
         listed_parties.insert(party);
@@ -295,13 +295,13 @@ impl NameRegistry {
         if let Some(reason) = self.key_creation_refusal_reason(&state.bindings, &name) {
             return Err(EngineError::NameTaken(reason));
         }
-        let signer = self.keys.create(&name).map_err(|fault| match matches!(fault, DeskFault::InUse(_)) {
+        let signer = self.key_service.create(&name).map_err(|fault| match matches!(fault, DeskFault::InUse(_)) {
             true => EngineError::NameTaken(format!(
                 "a key for {} was created after this desk started, possibly by another desk: restart this desk to \
                  use it",
                 quoted_text(&name)
             )),
-            false => disk_failed("key store", fault).into(),
+            false => report_storage_failure("key store", fault).into(),
         })?;
         let party = signer.party();
         let signer = PartyKeys::new(&self.client, &self.weak_self, party, Some(signer));
@@ -397,14 +397,14 @@ fn initial_bindings(
 ) -> NameBindings {
     let mut bindings = NameBindings::default();
     for (name, party) in keys.iter().filter(|(_, party)| previous_parties.contains(party)) {
-        bindings.insert(NameBinding { name: name.clone(), party: *party, is_own: true });
+        bindings.insert(NameBinding { name: name.clone(), party: *party, is_own_party: true });
     }
     bindings.unnamed_keyless_parties = previous_parties - present;
     bindings
 }
 
 fn address_book_error(fault: impl std::fmt::Display) -> Problem {
-    disk_failed("address book", fault)
+    report_storage_failure("address book", fault)
 }
 
 /// Reads the list of followed parties, which has one address per line.

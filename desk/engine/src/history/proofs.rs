@@ -17,7 +17,7 @@ use proto::{Problem, ProblemKind};
 use seams::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::history::follower::{Follower, retained_history_start};
+use crate::history::follower::{LedgerFollower, retained_history_start};
 use crate::history::journal::{ArchivedProof, Journal, PendingProof, ProofStage, is_disputed};
 use crate::model::record::SettlementRecord;
 
@@ -32,16 +32,16 @@ const IDLE_PAUSE: Duration = Duration::from_millis(250);
 const ATTESTATION_INTERVAL: Duration = Duration::from_secs(1);
 /// The archiver's pause while it has a backlog, as a multiple of the time that its last iteration took. The pause keeps
 /// archiving from slowing down instructions.
-const THROTTLE_FACTOR: u32 = 4;
+const THROTTLE_PAUSE_TO_WORK_RATIO: u32 = 4;
 const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// The proofs of a settlement's transactions.
 #[derive(Debug, Default)]
 pub struct SettlementProofs {
     /// The available proofs, oldest first. Always includes the proof of the last transaction.
-    pub transactions: Vec<TransactionProof>,
+    pub transaction_proofs: Vec<TransactionProof>,
     /// The statements of the signing policies that authorised the settlement's transactions.
-    pub statements: Vec<SignedPolicyStatement>,
+    pub policy_statements: Vec<SignedPolicyStatement>,
     /// The earlier events whose transactions were pruned before the desk had their proofs.
     pub pruned_events: Vec<SettlementRecord>,
 }
@@ -51,7 +51,7 @@ pub struct SettlementProofs {
 pub struct ProofArchiver {
     client: Client,
     journal: Arc<Journal>,
-    follower: Arc<Follower>,
+    follower: Arc<LedgerFollower>,
     first_disputed_proof: Mutex<Option<DisputedProof>>,
 }
 
@@ -63,12 +63,12 @@ struct DisputedProof {
     transaction: TransactionId,
     sequence: Sequence,
     /// The log position from which attestations for later transactions are fetched next.
-    resume_position: Sequence,
+    resume_log_position: Sequence,
 }
 
 /// The work that remains after one iteration of the proof archiver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Backlog {
+enum ProofBacklog {
     None,
     /// Some attestations do not exist yet.
     AwaitingAttestations,
@@ -76,7 +76,7 @@ enum Backlog {
 }
 
 impl ProofArchiver {
-    pub(crate) fn new(client: &Client, journal: &Arc<Journal>, follower: &Arc<Follower>) -> Self {
+    pub(crate) fn new(client: &Client, journal: &Arc<Journal>, follower: &Arc<LedgerFollower>) -> Self {
         Self {
             client: client.clone(),
             journal: Arc::clone(journal),
@@ -92,10 +92,14 @@ impl ProofArchiver {
     /// Fails with error 308 if the proof was pruned before the desk archived it. Also fails if no node responds and the
     /// proof is not archived.
     pub async fn proof_for_event(&self, record: &SettlementRecord) -> Result<TransactionProof, Problem> {
-        Ok(self.event_proof(record, true).await?.proof)
+        Ok(self.fetch_or_load_event_proof(record, true).await?.proof)
     }
 
-    async fn event_proof(&self, record: &SettlementRecord, is_attested: bool) -> Result<ArchivedProof, Problem> {
+    async fn fetch_or_load_event_proof(
+        &self,
+        record: &SettlementRecord,
+        is_attested: bool,
+    ) -> Result<ArchivedProof, Problem> {
         let archived_proof = self.journal.proof_at(record.sequence()).await?;
         let archived_proof = archived_proof
             .filter(|archived_proof| archived_proof.proof.receipt.record.transaction == record.transaction);
@@ -120,7 +124,7 @@ impl ProofArchiver {
     async fn proof_from_ledger(&self, id: &TransactionId, is_attested: bool) -> Result<ArchivedProof, Problem> {
         let client = &self.client;
         let proof = if is_attested { client.transaction_proof(id).await } else { client.unattested_proof(id).await }?;
-        Ok(ArchivedProof { statements: client.policy_statements(std::slice::from_ref(&proof)).await?, proof })
+        Ok(ArchivedProof { policy_statements: client.policy_statements(std::slice::from_ref(&proof)).await?, proof })
     }
 
     /// Returns the proofs of a settlement, given its events from oldest to newest.
@@ -133,7 +137,7 @@ impl ProofArchiver {
     }
 
     /// Returns the proofs of a settlement without requesting attestations, given its events from oldest to newest.
-    pub async fn receipts(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
+    pub async fn proofs_without_attestations(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
         self.settlement_proofs(events, false).await
     }
 
@@ -144,14 +148,17 @@ impl ProofArchiver {
     ) -> Result<SettlementProofs, Problem> {
         let mut events: Vec<&SettlementRecord> = events.iter().collect();
         events.dedup_by_key(|record| record.transaction);
-        let found = futures::future::join_all(events.iter().map(|record| self.event_proof(record, is_attested))).await;
+        let found =
+            futures::future::join_all(events.iter().map(|record| self.fetch_or_load_event_proof(record, is_attested)))
+                .await;
         let mut proofs = SettlementProofs::default();
         for (number, (record, proof)) in (1..).zip(events.iter().zip(found)) {
             match proof {
-                Ok(ArchivedProof { proof, mut statements }) => {
-                    proofs.transactions.push(proof);
-                    statements.retain(|new| proofs.statements.iter().all(|known| known.statement != new.statement));
-                    proofs.statements.extend(statements);
+                Ok(ArchivedProof { proof, policy_statements: mut statements }) => {
+                    proofs.transaction_proofs.push(proof);
+                    statements
+                        .retain(|new| proofs.policy_statements.iter().all(|known| known.statement != new.statement));
+                    proofs.policy_statements.extend(statements);
                 }
                 Err(missed) if is_pruned(&missed) && number < events.len() => {
                     proofs.pruned_events.push((*record).clone())
@@ -170,11 +177,14 @@ impl ProofArchiver {
             .references
             .first()
             .map(|(party, reference, _)| *NoteId::of_reference(party, reference).as_bytes());
-        let subject =
-            last_event.terms.map(|terms| *terms.as_bytes()).or(payment).unwrap_or(*last_event.transaction.as_bytes());
+        let subject = last_event
+            .terms_id
+            .map(|terms| *terms.as_bytes())
+            .or(payment)
+            .unwrap_or(*last_event.transaction.as_bytes());
         let (proofs, descriptions) =
             futures::join!(self.proofs_for_settlement(events), self.asset_descriptions(last_event));
-        let SettlementProofs { transactions, statements, .. } = proofs?;
+        let SettlementProofs { transaction_proofs: transactions, policy_statements: statements, .. } = proofs?;
         Ok(ProofFile::collected(Hash::from_bytes(subject), transactions, descriptions).with_policies(statements))
     }
 
@@ -192,7 +202,7 @@ impl ProofArchiver {
 
     /// Archives all outstanding proofs without pausing. Used when the desk is about to stop.
     pub async fn archive_all(&self) -> Result<(), Problem> {
-        while self.archive_next_proofs().await? == Backlog::MoreToFetch {}
+        while self.archive_next_proofs().await? == ProofBacklog::MoreToFetch {}
         Ok(())
     }
 
@@ -202,15 +212,15 @@ impl ProofArchiver {
             last_written_batch.mark_unchanged();
             let started_at = Instant::now();
             match self.archive_next_proofs().await {
-                Ok(Backlog::MoreToFetch) => {
-                    let pause = (started_at.elapsed() * THROTTLE_FACTOR).min(THROTTLE_PAUSE_MAX);
+                Ok(ProofBacklog::MoreToFetch) => {
+                    let pause = (started_at.elapsed() * THROTTLE_PAUSE_TO_WORK_RATIO).min(THROTTLE_PAUSE_MAX);
                     if !self.is_retention_short().await {
                         sleep(pause).await;
                     }
                     continue;
                 }
-                Ok(Backlog::None) => drop(last_written_batch.changed().await),
-                Ok(Backlog::AwaitingAttestations) => {
+                Ok(ProofBacklog::None) => drop(last_written_batch.changed().await),
+                Ok(ProofBacklog::AwaitingAttestations) => {
                     drop(timeout(ATTESTATION_INTERVAL, last_written_batch.changed()).await)
                 }
                 Err(problem) => tracing::debug!(%problem, "proofs cannot currently be fetched"),
@@ -226,16 +236,20 @@ impl ProofArchiver {
         limit.is_ok_and(|limit| limit < Limits::V1.validity_ms_max)
     }
 
-    async fn archive_next_proofs(&self) -> Result<Backlog, Problem> {
+    async fn archive_next_proofs(&self) -> Result<ProofBacklog, Problem> {
         let pending = self.journal.pending_proofs(ProofStage::Receipts, None, PROOFS_PER_COMMIT_MAX).await?;
         let is_needed = |next: &PendingProof| next.attestation_count.is_none() && next.batch > 0;
         if let Some((proofs, next)) = self.fetch_pending_proofs(ProofStage::Receipts, &pending, is_needed).await? {
             self.journal.store_proofs(ProofStage::Receipts, proofs, next).await?;
         }
-        let receipts = if pending.len() == PROOFS_PER_COMMIT_MAX { Backlog::MoreToFetch } else { Backlog::None };
+        let receipts =
+            if pending.len() == PROOFS_PER_COMMIT_MAX { ProofBacklog::MoreToFetch } else { ProofBacklog::None };
         let attestations = self.archive_next_attestations().await?;
-        let disputes =
-            if self.first_disputed_proof.lock().is_some() { Backlog::AwaitingAttestations } else { Backlog::None };
+        let disputes = if self.first_disputed_proof.lock().is_some() {
+            ProofBacklog::AwaitingAttestations
+        } else {
+            ProofBacklog::None
+        };
         Ok(receipts.max(attestations).max(disputes))
     }
 
@@ -255,12 +269,12 @@ impl ProofArchiver {
         }
     }
 
-    async fn archive_next_attestations(&self) -> Result<Backlog, Problem> {
+    async fn archive_next_attestations(&self) -> Result<ProofBacklog, Problem> {
         let dispute = self.recheck_disputed_proof().await?;
-        let skip_to = dispute.map(|dispute| dispute.resume_position);
+        let skip_to = dispute.map(|dispute| dispute.resume_log_position);
         let mut pending = self.journal.pending_proofs(ProofStage::Attestations, skip_to, PROOFS_PER_COMMIT_MAX).await?;
         if pending.is_empty() {
-            return Ok(Backlog::None);
+            return Ok(ProofBacklog::None);
         }
         let (required, attested_batch) = match self.client.proof_status(Consistency::Local).await {
             Ok(status) if !status.provers.is_empty() => (status.required.max(1), status.attested_batch),
@@ -271,21 +285,21 @@ impl ProofArchiver {
         pending.retain(|next| next.batch <= attested_batch);
         let is_needed = |next: &PendingProof| next.attestation_count.is_some_and(|archived| archived < required);
         if let Some((proofs, next)) = self.fetch_pending_proofs(ProofStage::Attestations, &pending, is_needed).await? {
-            let dispute = dispute.map(|earlier| DisputedProof { resume_position: next, ..earlier }).or_else(|| {
+            let dispute = dispute.map(|earlier| DisputedProof { resume_log_position: next, ..earlier }).or_else(|| {
                 let record = &proofs.iter().find(|proof| is_disputed(proof))?.proof.receipt.record;
                 Some(DisputedProof {
                     transaction: record.transaction,
                     sequence: record.sequence,
-                    resume_position: next,
+                    resume_log_position: next,
                 })
             });
             self.journal.store_proofs(ProofStage::Attestations, proofs, dispute.map_or(next, |it| it.sequence)).await?;
             *self.first_disputed_proof.lock() = dispute;
         }
         Ok(match pending.len() {
-            PROOFS_PER_COMMIT_MAX => Backlog::MoreToFetch,
-            done if done < found => Backlog::AwaitingAttestations,
-            _ => Backlog::None,
+            PROOFS_PER_COMMIT_MAX => ProofBacklog::MoreToFetch,
+            done if done < found => ProofBacklog::AwaitingAttestations,
+            _ => ProofBacklog::None,
         })
     }
 

@@ -15,17 +15,17 @@ use tokio::sync::watch;
 use utoipa::ToSchema;
 
 use crate::history::assets::AssetCache;
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::journal::{AmountFilter, GapCause, Journal, JournalGap, JournalSearch, SettlementFilter};
 use crate::history::names::NameRegistry;
-use crate::model::position::{JournalCursor, event_tag};
+use crate::model::position::{JournalCursor, cursor_tag_for_event};
 use crate::model::record::{SettlementRecord, SettlementStatus, format_rfc3339};
 use crate::model::visibility::Visibility;
 
 /// The number of events per read from the journal.
 const EVENTS_PER_READ: usize = 256;
 /// The resource kind in [`Problem::resource`] for a refused cursor. The resource name gives the reason.
-const CURSOR_RESOURCE_KIND: &str = "position";
+const CURSOR_ERROR_RESOURCE_KIND: &str = "position";
 
 /// A request to read events or settlements from the desk's journal.
 #[derive(Debug, Clone, Default)]
@@ -89,14 +89,14 @@ pub struct JournalReader {
     journal: Arc<Journal>,
     names: Arc<NameRegistry>,
     assets: Arc<AssetCache>,
-    follower: Arc<Follower>,
+    follower: Arc<LedgerFollower>,
     is_desk_started: watch::Receiver<bool>,
 }
 
 /// A reader's position in the event stream. Each cursor reads the journal at its own pace, so a slow reader needs no
 /// buffer.
 #[derive(Debug)]
-pub struct EventCursor {
+pub struct JournalEventStream {
     reader: JournalReader,
     start_cursor: JournalCursor,
     search: JournalSearch,
@@ -111,7 +111,7 @@ impl JournalReader {
         journal: &Arc<Journal>,
         names: &Arc<NameRegistry>,
         assets: &Arc<AssetCache>,
-        follower: &Arc<Follower>,
+        follower: &Arc<LedgerFollower>,
         started: watch::Receiver<bool>,
     ) -> Self {
         let (names, assets) = (Arc::clone(names), Arc::clone(assets));
@@ -123,24 +123,32 @@ impl JournalReader {
     /// # Errors
     /// Fails with `PositionUnavailable` (error 308) if the cursor is not from this journal's history, or the journal is
     /// missing the events immediately after it. Also fails if the desk is starting or behind the ledger.
-    pub async fn events(&self, request: ReadRequest) -> Result<EventCursor, Problem> {
+    pub async fn open_event_stream(&self, request: ReadRequest) -> Result<JournalEventStream, Problem> {
         let ReadRequest { filter, after_cursor: after, skip_gaps } = request;
         let start = match after {
             Some(position) => self.check_cursor(&filter.visibility, position).await.map(|()| position)?,
             None => self.check_cursor(&filter.visibility, JournalCursor::Start).await.and(self.end_cursor().await)?,
         };
         let (after, limit) = (start.journal_position(), EVENTS_PER_READ);
-        let search =
-            JournalSearch { filter, after_position: after, newest_first: false, include_all_events: true, limit };
+        let search = JournalSearch {
+            filter,
+            after_event_position: after,
+            newest_first: false,
+            include_superseded_events: true,
+            limit,
+        };
         let gaps = self.visible_gaps(&search.filter.visibility);
         if let Some(gap) = gaps.iter().find(|gap| is_gap_ahead(gap, after) && is_data_loss(gap) && !skip_gaps) {
             let first_page = self.journal.search(JournalSearch { limit: 1, ..search.clone() }).await?;
-            if first_page.last_scanned_position.is_none_or(|first_page| first_page >= gap.from.position()) {
+            if first_page
+                .last_scanned_position
+                .is_none_or(|first_page| first_page >= gap.from.next_event_position_min())
+            {
                 return Err(self.gap_error(gap).await?);
             }
         }
         let reported_gaps = gaps.into_iter().filter(|gap| is_gap_harmless(gap, Some(start))).collect();
-        Ok(EventCursor { reader: self.clone(), start_cursor: start, search, skip_gaps, reported_gaps })
+        Ok(JournalEventStream { reader: self.clone(), start_cursor: start, search, skip_gaps, reported_gaps })
     }
 
     /// Returns a page of at most `limit` settlements, ordered by each settlement's last event.
@@ -157,14 +165,14 @@ impl JournalReader {
         let warning = warning.or_else(|| self.missing_credentials_warning(&filter.visibility));
         let search = JournalSearch {
             filter: filter.clone(),
-            after_position: after,
+            after_event_position: after,
             newest_first,
-            include_all_events: false,
+            include_superseded_events: false,
             limit,
         };
         let page = self.journal.search(search).await?;
         let is_in_remaining_range = |gap: &JournalGap| match newest_first {
-            true => after.is_none_or(|after| gap.from.position() < after),
+            true => after.is_none_or(|after| gap.from.next_event_position_min() < after),
             false => is_gap_ahead(gap, after),
         };
         let mut gaps = Vec::new();
@@ -184,7 +192,7 @@ impl JournalReader {
             None => None,
         };
         let next = end.map(|end| match all.iter().any(is_in_remaining_range) {
-            true => JournalCursor::AfterPage(end.position, event_tag(&end)),
+            true => JournalCursor::AfterPage(end.journal_position, cursor_tag_for_event(&end)),
             false => JournalCursor::from_record(&end),
         });
         let records = match &filter.amount {
@@ -223,7 +231,9 @@ impl JournalReader {
         position: JournalCursor,
     ) -> Result<Vec<SettlementRecord>, Problem> {
         let events = match position {
-            JournalCursor::Untagged(journal_position) => self.journal.settlement_history_at(journal_position).await?,
+            JournalCursor::LegacyPosition(journal_position) => {
+                self.journal.settlement_history_at(journal_position).await?
+            }
             JournalCursor::AfterEvent(journal_position, _)
                 if self.is_known_cursor(position, journal_position).await? =>
             {
@@ -250,8 +260,9 @@ impl JournalReader {
     async fn end_cursor(&self) -> Result<JournalCursor, Problem> {
         let last_event = self.journal.last_event().await?;
         let gaps = self.journal.gaps();
-        let later_gaps =
-            gaps.iter().filter(|gap| is_gap_ahead(gap, last_event.as_ref().map(|last_event| last_event.position)));
+        let later_gaps = gaps
+            .iter()
+            .filter(|gap| is_gap_ahead(gap, last_event.as_ref().map(|last_event| last_event.journal_position)));
         match later_gaps.max_by_key(|gap| gap.until.sequence) {
             Some(gap) => self.gap_end_cursor(gap).await,
             None => Ok(last_event.as_ref().map_or(JournalCursor::Start, JournalCursor::from_record)),
@@ -264,7 +275,8 @@ impl JournalReader {
             return Err(Problem::new(ProblemKind::Starting, "the desk is catching up with the ledger"));
         }
         // Accept the start cursor without checks, and also the legacy cursor 0, which means the beginning too.
-        let Some(journal_position) = position.journal_position().filter(|_| position != JournalCursor::Untagged(0))
+        let Some(journal_position) =
+            position.journal_position().filter(|_| position != JournalCursor::LegacyPosition(0))
         else {
             return Ok(());
         };
@@ -279,9 +291,9 @@ impl JournalReader {
         }
         let gaps = self.visible_gaps(visibility);
         let mut unfilled_gaps = gaps.iter().filter(|gap| gap.cause != GapCause::AddedPast);
-        if let Some(gap) =
-            unfilled_gaps.find(|gap| (gap.from.position()..gap.until.position()).contains(&journal_position))
-        {
+        if let Some(gap) = unfilled_gaps.find(|gap| {
+            (gap.from.next_event_position_min()..gap.until.next_event_position_min()).contains(&journal_position)
+        }) {
             let message = format!(
                 "this cursor cannot be verified, because the desk may be missing events until batch {}: {}. Query a \
                  desk that has them. Alternatively, reconcile up to {}, allowing for a possible restore, and \
@@ -300,7 +312,7 @@ impl JournalReader {
             .journal
             .event_at(journal_position)
             .await?
-            .filter(|event| matches!(position, JournalCursor::Untagged(_)) && visibility.can_see(event))
+            .filter(|event| matches!(position, JournalCursor::LegacyPosition(_)) && visibility.can_see(event))
         else {
             let message = "this desk does not recognise the cursor. Either the ledger has been restored from a backup or \
                 recreated, or the cursor is from a desk with different keys. The last events that you read may \
@@ -324,14 +336,14 @@ impl JournalReader {
             JournalCursor::Start => true,
             _ if is_injected(InjectedBug::ForeignCursorAccepted) => true,
             JournalCursor::AfterEvent(_, tag) | JournalCursor::AfterPage(_, tag) => {
-                self.journal.event_at(journal_position).await?.is_some_and(|event| event_tag(&event) == tag)
+                self.journal.event_at(journal_position).await?.is_some_and(|event| cursor_tag_for_event(&event) == tag)
             }
             JournalCursor::BetweenEvents(_, tag) => {
-                journal_position < self.follower.next_event_position_min()
-                    && self.journal.shares_history(tag, journal_position).await?
+                journal_position < self.follower.unread_event_position_min()
+                    && self.journal.shares_history_with_incarnation(tag, journal_position).await?
             }
-            JournalCursor::Untagged(_) => {
-                self.journal.legacy_cursor_limit().await?.is_some_and(|until| journal_position < until)
+            JournalCursor::LegacyPosition(_) => {
+                self.journal.legacy_cursor_end_position().await?.is_some_and(|until| journal_position < until)
                     && self.journal.event_at(journal_position).await?.is_some()
             }
         })
@@ -351,7 +363,7 @@ impl JournalReader {
     }
 
     async fn gap_end_cursor(&self, gap: &JournalGap) -> Result<JournalCursor, Problem> {
-        self.cursor_at(gap.until.position().saturating_sub(1)).await
+        self.cursor_at(gap.until.next_event_position_min().saturating_sub(1)).await
     }
 
     async fn cursor_at(&self, journal_position: u64) -> Result<JournalCursor, Problem> {
@@ -391,7 +403,7 @@ impl JournalReader {
     }
 }
 
-impl EventCursor {
+impl JournalEventStream {
     /// Returns the cursor at which the stream started. A reader that is disconnected before its first event resumes
     /// from there.
     pub const fn start_cursor(&self) -> JournalCursor {
@@ -412,14 +424,14 @@ impl EventCursor {
             let gaps = self.reader.visible_gaps(&self.search.filter.visibility);
             let gap = gaps
                 .iter()
-                .find(|gap| is_gap_ahead(gap, self.search.after_position) && !self.reported_gaps.contains(gap));
-            let reached_gap =
-                gap.filter(|gap| !page.has_more || page.last_scanned_position >= Some(gap.from.position()));
+                .find(|gap| is_gap_ahead(gap, self.search.after_event_position) && !self.reported_gaps.contains(gap));
+            let reached_gap = gap
+                .filter(|gap| !page.has_more || page.last_scanned_position >= Some(gap.from.next_event_position_min()));
             if let Some(gap) = reached_gap {
-                page.records.retain(|record| record.position < gap.from.position());
-                page.last_scanned_position = page.records.last().map(|last| last.position);
+                page.records.retain(|record| record.journal_position < gap.from.next_event_position_min());
+                page.last_scanned_position = page.records.last().map(|last| last.journal_position);
             }
-            self.search.after_position = page.last_scanned_position.or(self.search.after_position);
+            self.search.after_event_position = page.last_scanned_position.or(self.search.after_event_position);
             if !page.records.is_empty() {
                 return Ok(EventStreamItem::Events(page.records));
             }
@@ -439,7 +451,7 @@ impl EventCursor {
 
 /// Whether any part of `gap` comes after the position `after`.
 fn is_gap_ahead(gap: &JournalGap, after: Option<u64>) -> bool {
-    after.is_none_or(|after| after.saturating_add(1) < gap.until.position())
+    after.is_none_or(|after| after.saturating_add(1) < gap.until.next_event_position_min())
         && !is_injected(InjectedBug::EventGapUnreported)
 }
 
@@ -454,7 +466,7 @@ const fn is_data_loss(gap: &JournalGap) -> bool {
 fn is_gap_harmless(gap: &JournalGap, position: Option<JournalCursor>) -> bool {
     let from_first = matches!(
         position,
-        None | Some(JournalCursor::Start | JournalCursor::Untagged(0) | JournalCursor::AfterPage(..))
+        None | Some(JournalCursor::Start | JournalCursor::LegacyPosition(0) | JournalCursor::AfterPage(..))
     );
     gap.cause == GapCause::AddedPast && from_first
 }
@@ -476,6 +488,6 @@ fn may_hide_results(gap: &JournalGap, filter: &SettlementFilter) -> bool {
 }
 
 fn position_unavailable_error(reason: &str, message: String) -> Problem {
-    let resource = Some((CURSOR_RESOURCE_KIND.to_owned(), reason.to_owned()));
+    let resource = Some((CURSOR_ERROR_RESOURCE_KIND.to_owned(), reason.to_owned()));
     Problem { resource, ..Problem::new(ProblemKind::PositionUnavailable, message) }
 }

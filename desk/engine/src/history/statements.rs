@@ -29,7 +29,7 @@ use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
 use super::calendar::Calendar;
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::holdings::Holdings;
 use crate::history::journal::Journal;
 use crate::history::names::NameRegistry;
@@ -206,7 +206,7 @@ pub struct StatementService {
     client: Client,
     journal: Arc<Journal>,
     names: Arc<NameRegistry>,
-    follower: Arc<Follower>,
+    follower: Arc<LedgerFollower>,
     calendar: Arc<Calendar>,
     recorder: MovementRecorder,
 }
@@ -216,7 +216,7 @@ impl StatementService {
         client: &Client,
         journal: &Arc<Journal>,
         names: &Arc<NameRegistry>,
-        follower: &Arc<Follower>,
+        follower: &Arc<LedgerFollower>,
         holdings: &Arc<Holdings>,
         calendar: &Arc<Calendar>,
         store: MovementStore,
@@ -251,7 +251,7 @@ impl StatementService {
         drop(self.calendar.refresh().await);
         let head = self.signed_head().await?;
         self.wait_until_recorded(head.head.batch, &party).await?;
-        let now = self.calendar.timestamp().max(head.head.log_time.plus_millis(1));
+        let now = self.calendar.corrected_local_time().max(head.head.log_time.plus_millis(1));
         let to = to.map_or(now, |to| to.min(now));
         let from = from.unwrap_or(LogTime::ZERO).min(to);
         let (opening, postings, closing, gaps) = Default::default();

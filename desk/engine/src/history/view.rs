@@ -95,14 +95,14 @@ struct GivenReferenceView {
 
 /// Formats settlements and transactions for display.
 #[derive(Debug)]
-pub struct Presenter {
+pub struct SettlementPresenter {
     client: Client,
     names: Arc<NameRegistry>,
     assets: Arc<AssetCache>,
-    warnings: Arc<PruningWarnings>,
+    pruning_warnings: Arc<PruningWarnings>,
 }
 
-impl Presenter {
+impl SettlementPresenter {
     pub(crate) fn new(
         client: &Client,
         names: &Arc<NameRegistry>,
@@ -110,12 +110,12 @@ impl Presenter {
         warnings: &Arc<PruningWarnings>,
     ) -> Arc<Self> {
         let (names, assets, warnings) = (Arc::clone(names), Arc::clone(assets), Arc::clone(warnings));
-        Arc::new(Self { client: client.clone(), names, assets, warnings })
+        Arc::new(Self { client: client.clone(), names, assets, pruning_warnings: warnings })
     }
 
     /// Returns the component that warns when a reference may have been used in pruned history.
-    pub fn warnings(&self) -> &PruningWarnings {
-        &self.warnings
+    pub fn pruning_warnings(&self) -> &PruningWarnings {
+        &self.pruning_warnings
     }
 
     /// Builds the view of a settlement, showing the viewer's reference if the viewer has one.
@@ -141,7 +141,7 @@ impl Presenter {
                 minor_units: leg.quantity.to_string(),
             });
         }
-        let warnings = self.warnings.for_settlement(record, viewer).await;
+        let warnings = self.pruning_warnings.for_settlement(record, viewer).await;
         let references = record.references.iter().map(|(party, reference, _)| GivenReferenceView {
             party: book.party_text(party),
             reference: reference.to_string(),
@@ -149,14 +149,14 @@ impl Presenter {
         SettlementView {
             reference: self.display_reference(record, viewer).map(str::to_owned),
             status: record.status(),
-            kind: match record.terms {
-                Some(_) if record.event != EventKind::Paid => "swap",
-                None if record.event == EventKind::Issued => "issue",
+            kind: match record.terms_id {
+                Some(_) if record.event_kind != EventKind::Paid => "swap",
+                None if record.event_kind == EventKind::Issued => "issue",
                 Some(_) | None => "payment",
             },
             legs,
             references: references.collect(),
-            terms: record.terms.map(|terms| terms.to_string()),
+            terms: record.terms_id.map(|terms| terms.to_string()),
             expires_at: record.allocations.iter().map(|(_, locked)| locked.expires_at).min().map(format_rfc3339),
             transaction: record.transaction.to_string(),
             batch: record.batch,
@@ -169,7 +169,7 @@ impl Presenter {
     }
 
     /// Builds the view of a lookup result, including the lookup's warning.
-    pub async fn lookup_view(&self, found: &FoundSettlement) -> Result<SettlementView, Problem> {
+    pub async fn view_of_lookup_result(&self, found: &FoundSettlement) -> Result<SettlementView, Problem> {
         let mut view = self.view(&found.record, Some(found.party)).await?;
         view.warnings.extend(found.warning.clone());
         Ok(view)
@@ -201,7 +201,7 @@ impl Presenter {
     }
 
     /// Formats a leg's payer, amount and receiver.
-    pub(crate) async fn format_leg_parts(&self, leg: &Leg) -> Result<[String; 3], Problem> {
+    pub(crate) async fn format_payer_amount_receiver(&self, leg: &Leg) -> Result<[String; 3], Problem> {
         let (amount, book) = (self.assets.amount_text(&leg.asset, leg.quantity).await?, self.names.address_book());
         Ok([book.party_text(&leg.payer), amount, book.party_text(&leg.receiver)])
     }
@@ -209,12 +209,17 @@ impl Presenter {
     /// Converts a settlement failure into an error with human-readable amounts. `paid` lists the assets that the failed
     /// request pays.
     pub(crate) async fn unsettled_error(&self, reason: Unsettled, paid: &[AssetType]) -> EngineError {
-        self.payer_error("the party", reason, paid).await
+        self.unsettled_error_for_payer("the party", reason, paid).await
     }
 
     /// Converts a settlement failure into an error, as [`Self::unsettled_error`] does, but includes the payer's name.
     /// Use this for requests in which several parties pay.
-    pub(crate) async fn payer_error(&self, payer: &str, reason: Unsettled, paid: &[AssetType]) -> EngineError {
+    pub(crate) async fn unsettled_error_for_payer(
+        &self,
+        payer: &str,
+        reason: Unsettled,
+        paid: &[AssetType],
+    ) -> EngineError {
         if let (Unsettled::Shortage(Shortage::Insufficient { wanted: required, free, .. }), [asset]) = (&reason, paid)
             && let (Ok(required), Ok(free)) =
                 (self.assets.amount_text(asset, required).await, self.assets.amount_text(asset, free).await)
@@ -240,7 +245,7 @@ impl Presenter {
     /// Returns warnings if the references of an unsigned transaction may already have been used in pruned history.
     pub async fn transaction_warnings(&self, body: &Body) -> Vec<String> {
         let references = body.notes.iter().filter(|note| matches!(note, Note::Reference { .. }));
-        self.warnings.for_unused_reference(references.map(Note::author).collect::<Vec<_>>()).await
+        self.pruning_warnings.for_unused_reference(references.map(Note::author).collect::<Vec<_>>()).await
     }
 
     /// Describes a transaction in sentences for the person who signs it. The sentences are derived from the

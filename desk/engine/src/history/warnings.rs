@@ -11,7 +11,7 @@ use ledger::Party;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::names::NameRegistry;
 use crate::model::record::{SettlementRecord, format_rfc3339};
 
@@ -23,7 +23,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct PruningWarnings {
     client: Client,
     names: Arc<NameRegistry>,
-    follower: Arc<Follower>,
+    follower: Arc<LedgerFollower>,
     /// The cached result of asking the ledger which references it has pruned. The lock is held during the query, so
     /// that all waiting callers share one response.
     retention: Mutex<ReferenceRetention>,
@@ -32,13 +32,13 @@ pub struct PruningWarnings {
 #[derive(Debug, Default)]
 struct ReferenceRetention {
     /// The ledger's latest batch at the time of the last successful query, or `None` before the first.
-    batch: Option<u64>,
+    last_queried_at_batch: Option<u64>,
     pruned_references: Option<ForgottenReferences>,
     backoff_until: Option<Instant>,
 }
 
 impl PruningWarnings {
-    pub(crate) fn new(client: &Client, names: &Arc<NameRegistry>, follower: &Arc<Follower>) -> Arc<Self> {
+    pub(crate) fn new(client: &Client, names: &Arc<NameRegistry>, follower: &Arc<LedgerFollower>) -> Arc<Self> {
         let (names, follower) = (Arc::clone(names), Arc::clone(follower));
         Arc::new(Self { client: client.clone(), names, follower, retention: Mutex::default() })
     }
@@ -47,7 +47,7 @@ impl PruningWarnings {
     /// references of `viewer` and the desk's parties are checked.
     pub async fn for_settlement(&self, record: &SettlementRecord, viewer: Option<Party>) -> Vec<String> {
         let parties = record.references.iter().map(|(party, ..)| *party);
-        self.warnings_before_batch(
+        self.for_references_before_batch(
             parties.filter(|party| Some(*party) == viewer || self.names.is_followed(party)),
             record.batch,
         )
@@ -57,12 +57,12 @@ impl PruningWarnings {
     /// Returns a warning if a reference of `parties` that appears unused may have been used in pruned history. The
     /// check covers all batches up to the end of the journal.
     pub async fn for_unused_reference(&self, parties: impl IntoIterator<Item = Party>) -> Vec<String> {
-        self.warnings_before_batch(parties, self.follower.last_written_batch() + 1).await
+        self.for_references_before_batch(parties, self.follower.last_written_batch() + 1).await
     }
 
     /// Returns at most one warning, if references that `parties` used before `batch` may be missing from both the
     /// journal and the ledger.
-    async fn warnings_before_batch(&self, parties: impl IntoIterator<Item = Party>, batch: u64) -> Vec<String> {
+    async fn for_references_before_batch(&self, parties: impl IntoIterator<Item = Party>, batch: u64) -> Vec<String> {
         let mut parties: Vec<Party> =
             parties.into_iter().filter(|it| !self.follower.has_complete_history(it, batch)).collect();
         if parties.is_empty() {
@@ -91,7 +91,7 @@ impl PruningWarnings {
     /// Returns which references the ledger has pruned as of `batch` or later, or `None` if the ledger does not respond.
     async fn pruned_references(&self, batch: u64) -> Option<Option<ForgottenReferences>> {
         let mut retention = self.retention.lock().await;
-        if retention.batch >= Some(batch) {
+        if retention.last_queried_at_batch >= Some(batch) {
             return Some(retention.pruned_references);
         }
         if retention.backoff_until.is_none_or(|until| until <= Instant::now()) {
@@ -99,7 +99,7 @@ impl PruningWarnings {
                 timeout(QUERY_TIMEOUT, self.client.forgotten_references(Consistency::Linearizable)).await
             {
                 *retention = ReferenceRetention {
-                    batch: Some(status.head.batch),
+                    last_queried_at_batch: Some(status.head.batch),
                     pruned_references: status.forgotten,
                     backoff_until: None,
                 };

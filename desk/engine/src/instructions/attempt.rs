@@ -10,7 +10,7 @@ use ledger::{EventKind, Rejection, Terms};
 use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
-use super::book::{Attempt, AttemptOperation};
+use super::book::{AttemptOperation, SettlementAttempt};
 use super::dependencies::InstructionDependencies;
 use super::entry::QueuedInstruction;
 use super::offer::has_funds_locked_by;
@@ -32,43 +32,47 @@ const CONFLICT_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct AttemptExecutor {
     pub(super) dependencies: Arc<InstructionDependencies>,
-    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) shared_book: Arc<SharedInstructionBook>,
     pub(super) reconciler: Arc<Reconciler>,
 }
 
 impl AttemptExecutor {
-    pub(super) async fn run_attempt(self: Arc<Self>, attempt: Attempt, work: AttemptOperation) {
+    pub(super) async fn run_attempt(self: Arc<Self>, attempt: SettlementAttempt, work: AttemptOperation) {
         let result = Box::pin(self.execute(&attempt, &work)).await;
         if let (Err(_), AttemptOperation::Accept(_, _, offer)) = (&result, &work)
             && let Ok(Some(record)) = self.dependencies.journal.find_by_terms(offer.terms.id()).await
         {
             // Apply the offer's journal record again to detect whether the offer has expired, because expiry produces
             // no event.
-            self.state.with_book(|book| book.apply_event(&record));
+            self.shared_book.with_book(|book| book.apply_event(&record));
         }
         Box::pin(self.finish_attempt(attempt, result.map(|record| record.into_iter().collect()))).await;
     }
 
     /// Ends an attempt and applies the settlements that it created or found. If the outcome is unknown, first waits
     /// until it is known.
-    pub(super) async fn finish_attempt(&self, attempt: Attempt, result: Result<Vec<SettlementRecord>, EngineError>) {
+    pub(super) async fn finish_attempt(
+        &self,
+        attempt: SettlementAttempt,
+        result: Result<Vec<SettlementRecord>, EngineError>,
+    ) {
         let error = match result {
             Ok(records) => {
-                return self.state.with_book(|book| {
+                return self.shared_book.with_book(|book| {
                     records.iter().for_each(|record| book.apply_event(record));
                     // Apply the records directly to any of the attempt's instructions that are still open.
                     // `apply_event` may have missed them if an older desk version stored a look-alike spelling of the
                     // reference.
                     for entry in attempt
-                        .entries
+                        .instructions
                         .iter()
-                        .filter(|entry| book.open_instructions.contains_key(&entry.number))
+                        .filter(|entry| book.open_instructions.contains_key(&entry.serial_number))
                         .collect::<Vec<_>>()
                     {
                         let matching_record = records
                             .iter()
-                            .find(|record| record.event_with_reference(&entry.party(), &entry.reference).is_some());
-                        matching_record.iter().for_each(|record| book.apply_reference_use(entry.number, record));
+                            .find(|record| record.event_kind_for_reference(&entry.party(), &entry.reference).is_some());
+                        matching_record.iter().for_each(|record| book.apply_reference_use(entry.serial_number, record));
                     }
                     book.end_attempt(attempt, None);
                 });
@@ -81,7 +85,7 @@ impl AttemptExecutor {
                 match self
                     .reconciler
                     .resolve_outbox_transactions(
-                        attempt.entries.iter().flat_map(QueuedInstruction::references).collect(),
+                        attempt.instructions.iter().flat_map(QueuedInstruction::references).collect(),
                     )
                     .await
                 {
@@ -92,7 +96,7 @@ impl AttemptExecutor {
         }
         // Reconcile the instructions with the journal. If the ledger has pruned the outcome, they are put on hold for
         // an operator below, because every retry would fail in the same way.
-        let comparison = self.reconciler.reconcile_entries(&attempt.entries).await;
+        let comparison = self.reconciler.reconcile_instructions(&attempt.instructions).await;
         is_outcome_pruned |= comparison.as_ref().is_err_and(|problem| problem.kind == ProblemKind::OutcomeUnknown);
         // Omit the details of a conflict, which could reveal the counterparty's holdings.
         let failure =
@@ -102,8 +106,8 @@ impl AttemptExecutor {
         let is_own = |entry: &QueuedInstruction| {
             entry.details.signers().iter().all(|party| self.dependencies.names.is_own_party(party))
         };
-        let is_rotation =
-            error.is_retired_key() || (matches!(error, EngineError::NoKey(_)) && attempt.entries.iter().all(is_own));
+        let is_rotation = error.is_retired_key()
+            || (matches!(error, EngineError::NoKey(_)) && attempt.instructions.iter().all(is_own));
         let suspension = match is_outcome_pruned {
             true => Some(
                 "the instruction was submitted, but the ledger has pruned the outcome. Reconcile it with \
@@ -114,9 +118,9 @@ impl AttemptExecutor {
                 .then(|| format!("the settlement attempt failed with {failure}")),
         };
         sleep(if error.is_conflict() { CONFLICT_PAUSE } else { RETRY_PAUSE }).await;
-        self.state.with_book(|book| {
-            for (entry, reason) in attempt.entries.iter().filter_map(|entry| Some((entry, suspension.as_ref()?))) {
-                book.suspend(entry.number, reason);
+        self.shared_book.with_book(|book| {
+            for (entry, reason) in attempt.instructions.iter().filter_map(|entry| Some((entry, suspension.as_ref()?))) {
+                book.suspend(entry.serial_number, reason);
             }
             book.end_attempt(
                 attempt,
@@ -127,23 +131,23 @@ impl AttemptExecutor {
 
     /// Checks, just before submission, that no desk has held, cancelled or amended the attempt's instructions, and that
     /// their dates still allow settlement.
-    pub(super) async fn confirm_submittable(&self, attempt: &Attempt) -> Result<(), EngineError> {
+    pub(super) async fn confirm_submittable(&self, attempt: &SettlementAttempt) -> Result<(), EngineError> {
         // Sync the store before submitting, so that a crash cannot undo the instruction, match or hold release on which
         // the transaction is based.
-        self.state.store.sync().await?;
+        self.shared_book.store.sync().await?;
         let read = async {
             self.dependencies.control_log.catch_up().await?;
             self.dependencies.calendar.calibrate().await?;
             self.dependencies.calendar.refresh().await?;
-            self.reconciler.refresh_controls(&attempt.entries).await
+            self.reconciler.refresh_controls(&attempt.instructions).await
         };
         let timeout_error = |_elapsed| Problem::new(ProblemKind::Unreachable, "the ledger is not responding");
         timeout(CATCH_UP_TIMEOUT, Box::pin(read)).await.map_err(timeout_error)??;
-        let may_submit = self.state.with_book(|book| {
+        let may_submit = self.shared_book.with_book(|book| {
             attempt
-                .entries
+                .instructions
                 .iter()
-                .all(|it| book.open_instructions.get(&it.number).is_some_and(|open| book.may_submit(open)))
+                .all(|it| book.open_instructions.get(&it.serial_number).is_some_and(|open| book.may_submit(open)))
         });
         // Report a blocked instruction as `InsufficientFunds`, because that error returns the instruction to waiting
         // without recording a failure.
@@ -152,11 +156,11 @@ impl AttemptExecutor {
 
     async fn execute(
         &self,
-        attempt: &Attempt,
+        attempt: &SettlementAttempt,
         work: &AttemptOperation,
     ) -> Result<Option<SettlementRecord>, EngineError> {
         match matches!(work, AttemptOperation::WithdrawOffer(_)) {
-            true => self.state.store.sync().await?,
+            true => self.shared_book.store.sync().await?,
             false => self.confirm_submittable(attempt).await?,
         }
         match work {
@@ -185,7 +189,7 @@ impl AttemptExecutor {
     async fn submit_offer(&self, entry: &QueuedInstruction) -> Result<SettlementRecord, EngineError> {
         let (party, mut terms) = (entry.party(), entry.terms());
         assert!(entry.needs_offer(), "only a seller offers, so that both sides use the same terms");
-        let (used, offered) = self.reconciler.recorded_settlements(entry).await?;
+        let (used, offered) = self.reconciler.find_settlement_and_last_offer(entry).await?;
         if used.is_some() {
             return Err(EngineError::ReferenceTaken("its reference is already in use".to_owned()));
         }
@@ -219,7 +223,7 @@ impl AttemptExecutor {
         if is_injected(InjectedBug::RepeatedOfferChangesTerms) {
             terms = Terms::referenced(terms.legs, &party, &reference);
         }
-        let end = self.dependencies.calendar.zone().start_of_day(entry.last_day.plus_days(1));
+        let end = self.dependencies.calendar.zone().start_of_day(entry.last_settlement_date.plus_days(1));
         let open_for = Duration::from_millis(
             end.unix_millis().saturating_sub(self.dependencies.client.now().unix_millis()).max(1),
         );
@@ -236,7 +240,7 @@ fn is_permanent_failure(error: &EngineError) -> bool {
         EngineError::Rejected(rejection) => {
             !error.is_conflict() || matches!(**rejection, Rejection::TermsSettled { .. })
         }
-        EngineError::NotSent(reason) => !error.is_conflict() && !matches!(**reason, Unsettled::TooManyOpen),
+        EngineError::TransactionNotSent(reason) => !error.is_conflict() && !matches!(**reason, Unsettled::TooManyOpen),
         EngineError::NoKey(_) | EngineError::ReferenceTaken(_) => true,
         EngineError::Problem(_)
         | EngineError::ValidityTooLong(_)

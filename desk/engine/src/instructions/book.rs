@@ -1,7 +1,7 @@
 //! The instruction book, which tracks all open instructions and their states in memory.
 //!
-//! Any change to an entry marks it as stale. [`InstructionBook::refresh`] then recomputes the entry's match, queue
-//! position and state. Nothing in this module blocks.
+//! Any change to an entry marks it as stale. [`InstructionBook::refresh_stale_instructions`] then recomputes the
+//! entry's match, queue position and state. Nothing in this module blocks.
 
 mod attempts;
 mod controls;
@@ -22,39 +22,39 @@ use super::matching::{SideId, UnmatchedSides};
 use super::offer::Offer;
 use super::queues::{FundingQueues, QueueRank};
 use super::steps::HistoryEvent;
-use super::sums::{InstructionTotals, TotalsContribution};
+use super::sums::{DailyInstructionTotals, TotalsContribution};
 use crate::history::names::NameRegistry;
 use crate::model::calendar::SettlementDate;
 use crate::model::control::{ApprovalStatus, BlockingReason};
 use crate::settle::gate::{Cancellation, SettlementGate};
 
-pub(super) use attempts::{Attempt, AttemptKind, AttemptOperation};
+pub(super) use attempts::{AttemptKind, AttemptOperation, SettlementAttempt};
 
 /// An open instruction, together with its in-memory state.
 #[derive(Debug)]
 pub(super) struct OpenInstruction {
-    pub(super) entry: QueuedInstruction,
+    pub(super) instruction: QueuedInstruction,
     /// The amounts that this instruction adds to today's totals, and the instruction state under which they are
     /// counted.
-    pub(super) contribution: TotalsContribution,
+    pub(super) totals_contribution: TotalsContribution,
     /// The instruction's position in the funding queues. Both sides of a matched trade share one position if both are
     /// queued at this desk.
     pub(super) rank: Option<QueueRank>,
-    pub(super) attempt: Option<AttemptKind>,
+    pub(super) attempt_in_flight: Option<AttemptKind>,
     /// Why the last attempt failed, unless the reason was insufficient funds.
-    pub(super) last_failure: Option<String>,
+    pub(super) last_attempt_error: Option<String>,
     /// The number of holds, amendments and cancellations that are waiting for the instruction's settlement attempt or
     /// offer to end. No new attempt starts while any is waiting.
     pub(super) pending_change_count: usize,
     /// Whether the instruction is in the pool of trades that are waiting for a matching counterparty instruction.
     is_in_unmatched_pool: bool,
     /// The date on which the instruction's state must be recomputed.
-    recheck_on: SettlementDate,
+    recheck_date: SettlementDate,
     /// The offers that any desk has made under the instruction's reference, keyed by terms id. Each value is the
     /// journal position of the offer's last event, and whether the offer is open.
-    offered_terms: BTreeMap<TermsId, (u64, bool)>,
+    offer_statuses_by_terms: BTreeMap<TermsId, (u64, bool)>,
     /// The terms id of a proposal that was made outside the queue with this instruction's reference and legs, if any.
-    /// The proposal is also tracked in `offered_terms`.
+    /// The proposal is also tracked in `offer_statuses_by_terms`.
     proposed_terms: Option<TermsId>,
     /// The settled outcome of the instruction, if it cannot be applied yet because an offer with different terms must
     /// be withdrawn first.
@@ -67,11 +67,11 @@ impl OpenInstruction {
     /// Whether the instruction could settle at any time, because it has a settlement attempt in flight or an open
     /// offer.
     pub(super) const fn may_settle(&self) -> bool {
-        self.attempt.is_some() || self.entry.is_offered
+        self.attempt_in_flight.is_some() || self.instruction.is_offered
     }
 
     fn open_offers(&self) -> impl Iterator<Item = TermsId> {
-        self.offered_terms.iter().filter(|(_, (_, is_open))| *is_open).map(|(terms, _)| *terms)
+        self.offer_statuses_by_terms.iter().filter(|(_, (_, is_open))| *is_open).map(|(terms, _)| *terms)
     }
 }
 
@@ -87,30 +87,30 @@ pub(super) struct InstructionBook {
     /// recomputed until then.
     pub(super) is_started: bool,
     pub(super) open_instructions: BTreeMap<u64, OpenInstruction>,
-    pub(super) numbers_by_reference_id: BTreeMap<NoteId, u64>,
-    pub(super) numbers_by_state: BTreeSet<(QueuedState, u64)>,
-    numbers_by_recheck_date: BTreeSet<(SettlementDate, u64)>,
+    pub(super) instruction_numbers_by_reference: BTreeMap<NoteId, u64>,
+    pub(super) instruction_numbers_by_state: BTreeSet<(QueuedState, u64)>,
+    instruction_numbers_by_recheck_date: BTreeSet<(SettlementDate, u64)>,
     pub(super) unmatched_sides: UnmatchedSides,
     /// The open offers to the desk's parties, keyed by journal position. Each offer is paired with the number of its
     /// matched instruction, if any.
-    offers: BTreeMap<u64, (Offer, Option<u64>)>,
-    offer_positions_by_terms: BTreeMap<TermsId, u64>,
+    offers_by_journal_position: BTreeMap<u64, (Offer, Option<u64>)>,
+    offer_journal_positions_by_terms: BTreeMap<TermsId, u64>,
     pub(super) queues: FundingQueues,
     /// The instructions whose offers have to be withdrawn.
-    pending_withdrawals: BTreeSet<u64>,
+    instructions_awaiting_offer_withdrawal: BTreeSet<u64>,
     /// The instructions whose holds, approvals or amendments must be compared with the ledger, or written to it.
-    pub(super) pending_publications: BTreeSet<u64>,
+    pub(super) instructions_awaiting_publication: BTreeSet<u64>,
     /// Whether to wake the task that publishes holds, approvals and cancellations on the ledger, because it has new
     /// work.
     pub(super) must_wake_publisher: bool,
     pub(super) attempts_in_flight: usize,
-    pub(super) totals: InstructionTotals,
+    pub(super) totals: DailyInstructionTotals,
     /// The highest journal position among the events applied so far.
-    newest_position: u64,
-    stale_entries: BTreeSet<u64>,
+    last_applied_journal_position: u64,
+    stale_instruction_numbers: BTreeSet<u64>,
     /// The open instructions with changes that are not stored yet.
-    unsaved_entries: BTreeSet<u64>,
-    ended_entries: Vec<QueuedInstruction>,
+    unsaved_instruction_numbers: BTreeSet<u64>,
+    unsaved_ended_instructions: Vec<QueuedInstruction>,
 }
 
 impl InstructionBook {
@@ -123,31 +123,31 @@ impl InstructionBook {
             business_day: SettlementDate::default(),
             is_started: false,
             open_instructions: BTreeMap::new(),
-            numbers_by_reference_id: BTreeMap::new(),
-            numbers_by_state: BTreeSet::new(),
-            numbers_by_recheck_date: BTreeSet::new(),
+            instruction_numbers_by_reference: BTreeMap::new(),
+            instruction_numbers_by_state: BTreeSet::new(),
+            instruction_numbers_by_recheck_date: BTreeSet::new(),
             unmatched_sides: UnmatchedSides::default(),
-            offers: BTreeMap::new(),
-            offer_positions_by_terms: BTreeMap::new(),
+            offers_by_journal_position: BTreeMap::new(),
+            offer_journal_positions_by_terms: BTreeMap::new(),
             queues: FundingQueues::default(),
-            pending_withdrawals: BTreeSet::new(),
-            pending_publications: BTreeSet::new(),
+            instructions_awaiting_offer_withdrawal: BTreeSet::new(),
+            instructions_awaiting_publication: BTreeSet::new(),
             must_wake_publisher: false,
             attempts_in_flight: 0,
-            newest_position: 0,
-            totals: InstructionTotals::default(),
-            stale_entries: BTreeSet::new(),
-            unsaved_entries: BTreeSet::new(),
-            ended_entries: Vec::new(),
+            last_applied_journal_position: 0,
+            totals: DailyInstructionTotals::default(),
+            stale_instruction_numbers: BTreeSet::new(),
+            unsaved_instruction_numbers: BTreeSet::new(),
+            unsaved_ended_instructions: Vec::new(),
         }
     }
 
     pub(super) fn set_time(&mut self, now: LogTime, today: SettlementDate, business_day: SettlementDate) {
         if today < self.today || (business_day > today) != self.is_closed_today() {
-            self.stale_entries.extend(self.open_instructions.keys());
+            self.stale_instruction_numbers.extend(self.open_instructions.keys());
         } else if today > self.today {
-            self.stale_entries
-                .extend(self.numbers_by_recheck_date.range(..=(today, u64::MAX)).map(|(_, number)| number));
+            self.stale_instruction_numbers
+                .extend(self.instruction_numbers_by_recheck_date.range(..=(today, u64::MAX)).map(|(_, number)| number));
         }
         if today != self.today {
             self.totals.clear_ended_instructions();
@@ -161,7 +161,8 @@ impl InstructionBook {
 
     /// The next date on which an open instruction falls due or expires.
     pub(super) fn next_recheck_date(&self) -> Option<SettlementDate> {
-        let earliest_recheck_date = self.numbers_by_recheck_date.range((self.today.plus_days(1), 0)..).next()?.0;
+        let earliest_recheck_date =
+            self.instruction_numbers_by_recheck_date.range((self.today.plus_days(1), 0)..).next()?.0;
         Some(if self.is_closed_today() { earliest_recheck_date.min(self.business_day) } else { earliest_recheck_date })
     }
 
@@ -169,7 +170,7 @@ impl InstructionBook {
     /// stored later through [`Self::edit`].
     pub(super) fn insert(&mut self, entry: QueuedInstruction) {
         let (number, contribution, recheck_on) =
-            (entry.number, TotalsContribution::new(&entry, entry.state), SettlementDate::default());
+            (entry.serial_number, TotalsContribution::new(&entry, entry.state), SettlementDate::default());
         self.settlement_gate.lock_reference_states().queued_references.extend(entry.reference_ids());
         assert!(
             entry.outcome.is_none() && !self.open_instructions.contains_key(&number),
@@ -177,25 +178,25 @@ impl InstructionBook {
         );
         for note in entry.reference_ids() {
             assert!(
-                self.numbers_by_reference_id.insert(note, number).is_none(),
+                self.instruction_numbers_by_reference.insert(note, number).is_none(),
                 "a reference has one open instruction"
             );
         }
         self.totals.add(&contribution, 1);
-        self.stale_entries.insert(number);
+        self.stale_instruction_numbers.insert(number);
         let (rank, attempt, failure, waiters) = (None, None, None, Vec::new());
         let (pending_stops, is_in_unmatched_pool, offered_terms, proposed_terms, deferred_end) =
             (0, false, BTreeMap::new(), None, None);
         let open = OpenInstruction {
-            entry,
-            contribution,
+            instruction: entry,
+            totals_contribution: contribution,
             rank,
-            attempt,
-            last_failure: failure,
+            attempt_in_flight: attempt,
+            last_attempt_error: failure,
             pending_change_count: pending_stops,
             is_in_unmatched_pool,
-            recheck_on,
-            offered_terms,
+            recheck_date: recheck_on,
+            offer_statuses_by_terms: offered_terms,
             proposed_terms,
             deferred_outcome: deferred_end,
             waiters,
@@ -212,16 +213,16 @@ impl InstructionBook {
         edit: impl FnOnce(&mut QueuedInstruction),
     ) {
         let now = self.now;
-        let Some(OpenInstruction { entry, .. }) = self.mark_stale(number) else { return };
+        let Some(OpenInstruction { instruction: entry, .. }) = self.mark_stale(number) else { return };
         edit(entry);
         entry.add_history_step(now, actor, event);
-        self.unsaved_entries.insert(number);
+        self.unsaved_instruction_numbers.insert(number);
     }
 
     /// Marks an open instruction for recomputation, and returns it. The caller may change only its in-memory state,
     /// because the change is not stored.
     pub(super) fn mark_stale(&mut self, number: u64) -> Option<&mut OpenInstruction> {
-        self.stale_entries.insert(number);
+        self.stale_instruction_numbers.insert(number);
         self.open_instructions.get_mut(&number)
     }
 
@@ -232,18 +233,26 @@ impl InstructionBook {
 
     /// Puts an instruction on hold automatically, without a caller's request, unless it already has a hold.
     pub(super) fn place_desk_hold(&mut self, number: u64, reason: HoldReason) {
-        if self.open_instructions.get(&number).is_some_and(|open| open.entry.holds().is_empty()) {
+        if self.open_instructions.get(&number).is_some_and(|open| open.instruction.holds().is_empty()) {
             self.edit(number, DESK_ACTOR, format!("put it on hold: {reason}"), |entry| entry.desk_hold = Some(reason));
         }
     }
 
     pub(super) fn end_instruction(&mut self, number: u64, actor: &str, end: QueuedOutcome) {
         let is_settled = matches!(end, QueuedOutcome::Settled { .. });
-        let partner =
-            self.open_instructions.get(&number).and_then(|open| open.entry.matched_side.clone()).filter(|_| is_settled);
+        let partner = self
+            .open_instructions
+            .get(&number)
+            .and_then(|open| open.instruction.matched_side.clone())
+            .filter(|_| is_settled);
         self.unmatch(number);
-        let Some(OpenInstruction { mut entry, contribution, recheck_on, attempt, .. }) =
-            self.open_instructions.remove(&number)
+        let Some(OpenInstruction {
+            instruction: mut entry,
+            totals_contribution: contribution,
+            recheck_date: recheck_on,
+            attempt_in_flight: attempt,
+            ..
+        }) = self.open_instructions.remove(&number)
         else {
             return;
         };
@@ -271,20 +280,20 @@ impl InstructionBook {
                 });
             }
         }
-        self.pending_publications.remove(&number);
+        self.instructions_awaiting_publication.remove(&number);
         entry.add_history_step(self.now, actor, event);
         (entry.outcome, entry.matched_side, entry.is_offered) = (Some((end, self.now)), partner, false);
         for note in entry.reference_ids() {
-            self.numbers_by_reference_id.remove(&note);
+            self.instruction_numbers_by_reference.remove(&note);
             self.settlement_gate.daily_totals.release(note, false);
             self.settlement_gate.lock_reference_states().queued_references.remove(&note);
         }
-        self.numbers_by_state.remove(&(contribution.state, number));
-        self.numbers_by_recheck_date.remove(&(recheck_on, number));
-        self.pending_withdrawals.remove(&number);
+        self.instruction_numbers_by_state.remove(&(contribution.state, number));
+        self.instruction_numbers_by_recheck_date.remove(&(recheck_on, number));
+        self.instructions_awaiting_offer_withdrawal.remove(&number);
         self.totals.add(&contribution, -1);
         self.totals.add_ended_instruction(&entry);
-        self.ended_entries.push(entry);
+        self.unsaved_ended_instructions.push(entry);
     }
 
     /// Removes an instruction from the funding queues and the pool of unmatched trades, and dissolves its match. The
@@ -294,10 +303,10 @@ impl InstructionBook {
         self.unmatched_sides.remove(SideId::Queued(number));
         let Some(open) = self.mark_stale(number) else { return };
         open.is_in_unmatched_pool = false;
-        match open.entry.matched_side.take() {
-            Some((SideId::Queued(partner), _)) => _ = self.stale_entries.insert(partner),
+        match open.instruction.matched_side.take() {
+            Some((SideId::Queued(partner), _)) => _ = self.stale_instruction_numbers.insert(partner),
             Some((SideId::Offer(position), _)) if self.is_matched_with(number, SideId::Offer(position)) => {
-                self.match_or_pool_offer(position);
+                self.try_match_offer(position);
             }
             Some(_) | None => {}
         }
@@ -305,7 +314,7 @@ impl InstructionBook {
 
     /// Returns a receiver that is notified when the instruction may have changed, or `None` if the instruction has
     /// reached a final state.
-    pub(super) fn watch(&mut self, number: u64) -> Option<oneshot::Receiver<()>> {
+    pub(super) fn watch_instruction(&mut self, number: u64) -> Option<oneshot::Receiver<()>> {
         let (waiters, (waiter, receiver)) = (&mut self.open_instructions.get_mut(&number)?.waiters, oneshot::channel());
         waiters.retain(|waiter| !waiter.is_closed());
         waiters.push(waiter);
@@ -314,28 +323,28 @@ impl InstructionBook {
 
     /// Recomputes the state of every instruction that is marked as stale, and returns the instructions that must be
     /// written to the store.
-    pub(super) fn refresh(&mut self) -> Vec<QueuedInstruction> {
+    pub(super) fn refresh_stale_instructions(&mut self) -> Vec<QueuedInstruction> {
         while self.is_started
-            && let Some(number) = self.stale_entries.pop_first()
+            && let Some(number) = self.stale_instruction_numbers.pop_first()
         {
             self.end_if_finished(number);
             self.update_match(number);
-            let members = self.settlement_group(number);
+            let members = self.instructions_settling_together(number);
             self.update_queue_entry(number, &members);
             members.into_iter().for_each(|member| self.update_state(member));
         }
-        let changed_instructions = std::mem::take(&mut self.unsaved_entries);
+        let changed_instructions = std::mem::take(&mut self.unsaved_instruction_numbers);
         let changed_instructions = changed_instructions
             .iter()
             .filter_map(|number| self.open_instructions.get(number))
-            .map(|open| open.entry.clone());
-        changed_instructions.chain(std::mem::take(&mut self.ended_entries)).collect()
+            .map(|open| open.instruction.clone());
+        changed_instructions.chain(std::mem::take(&mut self.unsaved_ended_instructions)).collect()
     }
 
     /// Returns the numbers of the open instructions that settle together: `number`, followed by its matched
     /// instruction, if any.
-    pub(super) fn settlement_group(&self, number: u64) -> Vec<u64> {
-        match self.open_instructions.get(&number).map(|open| &open.entry.matched_side) {
+    pub(super) fn instructions_settling_together(&self, number: u64) -> Vec<u64> {
+        match self.open_instructions.get(&number).map(|open| &open.instruction.matched_side) {
             Some(Some((id @ SideId::Queued(partner), _))) if self.is_matched_with(number, *id) => {
                 vec![number, *partner]
             }
@@ -363,8 +372,12 @@ impl InstructionBook {
     /// Returns the reference of the queued instruction or offer that `id` identifies.
     pub(super) fn side_reference(&self, id: SideId) -> Option<SettlementReference> {
         match id {
-            SideId::Queued(number) => self.open_instructions.get(&number).map(|open| open.entry.reference.clone()),
-            SideId::Offer(position) => self.offers.get(&position).map(|(offer, _)| offer.reference.clone()),
+            SideId::Queued(number) => {
+                self.open_instructions.get(&number).map(|open| open.instruction.reference.clone())
+            }
+            SideId::Offer(position) => {
+                self.offers_by_journal_position.get(&position).map(|(offer, _)| offer.reference.clone())
+            }
         }
     }
 
@@ -372,42 +385,46 @@ impl InstructionBook {
     /// or the secret that encrypts its on-ledger holds.
     pub(super) fn blocked_signer(&self, members: &[u64]) -> Option<Party> {
         let entries = members.iter().filter_map(|member| self.open_instructions.get(member));
-        entries.flat_map(|open| open.entry.details.signers()).find(|party| self.names.blocked_reason(party).is_some())
+        entries
+            .flat_map(|open| open.instruction.details.signers())
+            .find(|party| self.names.blocked_reason(party).is_some())
     }
 
     fn may_proceed(&self, open: &OpenInstruction) -> bool {
-        self.blocking_state(&open.entry).is_none()
+        self.blocking_state(&open.instruction).is_none()
             && open.pending_change_count == 0
-            && open.entry.last_day >= self.today
+            && open.instruction.last_settlement_date >= self.today
             && open.deferred_outcome.is_none()
     }
 
     /// Whether the instruction may be submitted. A hold release or an approval takes effect only once it is on the
     /// ledger, because another desk may have held or cancelled the instruction first.
     pub(super) fn may_submit(&self, open: &OpenInstruction) -> bool {
-        self.may_proceed(open) && !open.entry.has_unpublished_controls()
+        self.may_proceed(open) && !open.instruction.has_unpublished_controls()
     }
 
     /// Whether the instruction's offer may stay open. The offer must be withdrawn if the instruction is blocked from
     /// settling, the terms differ, or the buyer has proposed the trade itself.
     fn may_keep_offer_open(&self, open: &OpenInstruction) -> bool {
-        let terms = open.entry.terms().id();
+        let terms = open.instruction.terms().id();
         let is_expected = |offered_terms| offered_terms == open.proposed_terms.unwrap_or(terms);
-        let is_needed = open.entry.matched_side.is_none() || open.proposed_terms.is_some();
+        let is_needed = open.instruction.matched_side.is_none() || open.proposed_terms.is_some();
         self.may_proceed(open) && is_needed && open.open_offers().all(is_expected)
     }
 
     fn end_if_finished(&mut self, number: u64) {
-        let instruction_without_offer = self.open_instructions.get_mut(&number).filter(|open| !open.entry.is_offered);
+        let instruction_without_offer =
+            self.open_instructions.get_mut(&number).filter(|open| !open.instruction.is_offered);
         if let Some(deferred_end) = instruction_without_offer.and_then(|open| open.deferred_outcome.take()) {
             return self.end_instruction(number, DESK_ACTOR, deferred_end);
         }
         let idle = self.open_instructions.get(&number).filter(|open| !open.may_settle());
-        if let Some(by) = idle.and_then(|open| open.entry.merged_control_state().cancelled_by) {
+        if let Some(by) = idle.and_then(|open| open.instruction.merged_control_state().cancelled_by) {
             return self.end_instruction(number, &by, QueuedOutcome::Cancelled(by.clone()));
         }
-        let is_late = |open: &&OpenInstruction| open.entry.last_day < self.today && !open.may_settle();
-        if let Some(state) = self.open_instructions.get(&number).filter(is_late).map(|open| open.entry.state) {
+        let is_late =
+            |open: &&OpenInstruction| open.instruction.last_settlement_date < self.today && !open.may_settle();
+        if let Some(state) = self.open_instructions.get(&number).filter(is_late).map(|open| open.instruction.state) {
             self.end_instruction(number, DESK_ACTOR, QueuedOutcome::Expired(state));
         }
     }
@@ -416,22 +433,25 @@ impl InstructionBook {
     fn is_matched_with(&self, number: u64, other: SideId) -> bool {
         match other {
             SideId::Queued(other) => {
-                let partner = self.open_instructions.get(&other).and_then(|open| open.entry.matched_side.as_ref());
+                let partner =
+                    self.open_instructions.get(&other).and_then(|open| open.instruction.matched_side.as_ref());
                 partner.is_some_and(|(id, _)| *id == SideId::Queued(number))
             }
-            SideId::Offer(position) => self.offers.get(&position).is_some_and(|(_, by)| *by == Some(number)),
+            SideId::Offer(position) => {
+                self.offers_by_journal_position.get(&position).is_some_and(|(_, by)| *by == Some(number))
+            }
         }
     }
 
     fn update_match(&mut self, number: u64) {
-        let partner = self.open_instructions.get(&number).and_then(|open| open.entry.matched_side.clone());
+        let partner = self.open_instructions.get(&number).and_then(|open| open.instruction.matched_side.clone());
         if let Some((_, reference)) = partner.filter(|(other, _)| !self.is_matched_with(number, *other)) {
             self.dequeue(number);
             let event = format!("ended its match with {:?}, which has changed or ended", reference.as_str());
             self.edit(number, DESK_ACTOR, event, |entry| entry.matched_side = None);
         }
         let Some(open) = self.open_instructions.get_mut(&number) else { return };
-        let entry = &open.entry;
+        let entry = &open.instruction;
         if open.is_in_unmatched_pool || entry.matched_side.is_some() || entry.approval == ApprovalStatus::Pending {
             return;
         }
@@ -446,7 +466,9 @@ impl InstructionBook {
         self.set_matched_side(number, other);
         match other {
             SideId::Queued(other) => self.set_matched_side(other, SideId::Queued(number)),
-            SideId::Offer(position) => _ = self.offers.entry(position).and_modify(|(_, by)| *by = Some(number)),
+            SideId::Offer(position) => {
+                _ = self.offers_by_journal_position.entry(position).and_modify(|(_, by)| *by = Some(number))
+            }
         }
     }
 
@@ -457,12 +479,13 @@ impl InstructionBook {
         self.edit(number, DESK_ACTOR, event, |entry| entry.matched_side = Some((other, reference)));
     }
 
-    fn match_or_pool_offer(&mut self, position: u64) {
-        let Some((offer, by)) = self.offers.get_mut(&position) else { return };
+    fn try_match_offer(&mut self, journal_position: u64) {
+        let Some((offer, by)) = self.offers_by_journal_position.get_mut(&journal_position) else { return };
         *by = None;
-        if let Some(SideId::Queued(number)) = self.unmatched_sides.match_or_insert(SideId::Offer(position), offer.side)
+        if let Some(SideId::Queued(number)) =
+            self.unmatched_sides.match_or_insert(SideId::Offer(journal_position), offer.side)
         {
-            self.record_match(number, SideId::Offer(position));
+            self.record_match(number, SideId::Offer(journal_position));
         }
     }
 
@@ -473,7 +496,7 @@ impl InstructionBook {
             members.iter().filter_map(|member| self.open_instructions.get(member)).collect();
         let is_ready = open.iter().all(|open| self.may_submit(open) && !open.may_settle())
             && self.blocked_signer(members).is_none();
-        let priority = open.iter().map(|open| open.entry.details.priority).min();
+        let priority = open.iter().map(|open| open.instruction.details.priority).min();
         let rank = priority.zip(members.iter().copied().min()).filter(|_| is_ready);
         let queue_entry = rank.and_then(|rank| Some((rank, self.legs_to_fund(number)?)));
         let funding_need_of =
@@ -496,18 +519,18 @@ impl InstructionBook {
     fn dequeue(&mut self, number: u64) {
         let Some(rank) = self.open_instructions.get(&number).and_then(|open| open.rank) else { return };
         self.queues.remove(rank);
-        for member in self.settlement_group(number) {
+        for member in self.instructions_settling_together(number) {
             self.open_instructions.entry(member).and_modify(|open| open.rank = None);
         }
     }
 
     fn compute_state(&self, open: &OpenInstruction) -> QueuedState {
-        let entry = &open.entry;
-        let members = self.settlement_group(entry.number);
+        let entry = &open.instruction;
+        let members = self.instructions_settling_together(entry.serial_number);
         let blocking_state =
-            members.iter().find_map(|member| self.blocking_state(&self.open_instructions.get(member)?.entry));
+            members.iter().find_map(|member| self.blocking_state(&self.open_instructions.get(member)?.instruction));
         match (blocking_state, open.rank) {
-            _ if open.attempt.is_some() => QueuedState::Settling,
+            _ if open.attempt_in_flight.is_some() => QueuedState::Settling,
             _ if entry.is_offered && self.may_keep_offer_open(open) => QueuedState::Unmatched,
             _ if entry.is_offered => QueuedState::Settling,
             (Some(blocking_state), _) => blocking_state,
@@ -522,34 +545,40 @@ impl InstructionBook {
         let Some((state, must_retract)) = self.open_instructions.get(&number).map(|open| {
             (
                 self.compute_state(open),
-                open.entry.is_offered && open.attempt.is_none() && !self.may_keep_offer_open(open),
+                open.instruction.is_offered && open.attempt_in_flight.is_none() && !self.may_keep_offer_open(open),
             )
         }) else {
             return;
         };
         let Some(open) = self.open_instructions.get_mut(&number) else { return };
-        if state != QueuedState::Settling && state != open.entry.state {
-            open.entry.state = state;
+        if state != QueuedState::Settling && state != open.instruction.state {
+            open.instruction.state = state;
             if !matches!(state, QueuedState::AwaitingApproval | QueuedState::OnHold) {
-                open.entry.add_history_step(self.now, DESK_ACTOR, format!("found it {}", state.display_name()));
+                open.instruction.add_history_step(self.now, DESK_ACTOR, format!("found it {}", state.display_name()));
             }
-            self.unsaved_entries.insert(number);
+            self.unsaved_instruction_numbers.insert(number);
         }
-        let before = std::mem::replace(&mut open.contribution, TotalsContribution::new(&open.entry, state));
+        let before =
+            std::mem::replace(&mut open.totals_contribution, TotalsContribution::new(&open.instruction, state));
         self.totals.add(&before, -1);
-        self.totals.add(&open.contribution, 1);
-        self.numbers_by_state.remove(&(before.state, number));
-        self.numbers_by_state.insert((state, number));
-        self.numbers_by_recheck_date.remove(&(open.recheck_on, number));
-        open.recheck_on =
-            open.entry.details.date.filter(|date| *date > self.today).unwrap_or(open.entry.last_day.plus_days(1));
-        self.numbers_by_recheck_date.insert((open.recheck_on, number));
+        self.totals.add(&open.totals_contribution, 1);
+        self.instruction_numbers_by_state.remove(&(before.state, number));
+        self.instruction_numbers_by_state.insert((state, number));
+        self.instruction_numbers_by_recheck_date.remove(&(open.recheck_date, number));
+        open.recheck_date = open
+            .instruction
+            .details
+            .date
+            .filter(|date| *date > self.today)
+            .unwrap_or(open.instruction.last_settlement_date.plus_days(1));
+        self.instruction_numbers_by_recheck_date.insert((open.recheck_date, number));
         _ = if must_retract {
-            self.pending_withdrawals.insert(number)
+            self.instructions_awaiting_offer_withdrawal.insert(number)
         } else {
-            self.pending_withdrawals.remove(&number)
+            self.instructions_awaiting_offer_withdrawal.remove(&number)
         };
-        self.must_wake_publisher |= open.entry.has_unpublished_controls() && self.pending_publications.insert(number);
+        self.must_wake_publisher |=
+            open.instruction.has_unpublished_controls() && self.instructions_awaiting_publication.insert(number);
         open.waiters.clear();
     }
 }

@@ -24,7 +24,7 @@ pub(super) struct NettingCandidate {
 pub(super) struct AccountFunds {
     pub(super) free_balance: i128,
     /// The settlement for which incoming funds are reserved, and the amount left for other settlements.
-    pub(super) reservation: Option<(NettingCandidate, i128)>,
+    pub(super) reservation_holder_and_remainder: Option<(NettingCandidate, i128)>,
 }
 
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(super) struct NettingInput {
     pub(super) now: LogTime,
     /// Whether gross settlement is paused for this netting run. If so, some candidates may have enough funds to settle
     /// on their own.
-    pub(super) is_gross_paused: bool,
+    pub(super) is_gross_settlement_paused: bool,
 }
 
 /// Returns the net debit of each account that pays more than it receives in these settlements.

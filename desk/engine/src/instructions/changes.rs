@@ -25,7 +25,7 @@ use crate::instructions::entry::Actor;
 use crate::model::control::{ApprovalStatus, BlockingReason, HoldPrivilege, HoldSource};
 
 use super::steps::HistoryEvent;
-use crate::base::error::{EngineError, outcome_unknown};
+use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::model::caller::Caller;
 use crate::model::request::{InstructionSelector, QueuedChange};
 
@@ -47,32 +47,32 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
 #[derive(Debug)]
 pub(super) struct ChangeProcessor {
     pub(super) dependencies: Arc<InstructionDependencies>,
-    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) shared_book: Arc<SharedInstructionBook>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) renderer: Arc<InstructionRenderer>,
     pub(super) queries: Arc<InstructionQueries>,
     pub(super) parser: Arc<RequestParser>,
     /// Per-instruction locks, which serialise the changes to each instruction.
-    pub(super) locks: RefCountedMap<tokio::sync::Mutex<()>>,
+    pub(super) instruction_locks: RefCountedMap<tokio::sync::Mutex<()>>,
 }
 
 impl ChangeProcessor {
-    pub(super) async fn change(
+    pub(super) async fn change_instruction(
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
         name: InstructionSelector,
         change: QueuedChange,
     ) -> Result<QueuedView, EngineError> {
-        caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
+        caller.record_requested_change("kept instruction", json!({ "instruction": name, "change": change }))?;
         caller.check_still_valid()?;
         let number = self.queries.instruction_number(&caller.visibility(), &name).await?;
         self.commit_change(caller, number, name.version, change, None).await?;
-        self.state.wait_while_settling(vec![number]).await;
+        self.shared_book.wait_while_settling(vec![number]).await;
         Ok(self
             .queries
             .views_after_publication(&caller.visibility(), vec![number])
             .await
-            .map_err(outcome_unknown)?
+            .map_err(outcome_unknown_error)?
             .swap_remove(0))
     }
 
@@ -84,13 +84,13 @@ impl ChangeProcessor {
         file: SourceFile,
         is_dry_run: bool,
     ) -> Result<(), EngineError> {
-        let entry = self.state.get_instruction(number).await?;
+        let entry = self.shared_book.get_instruction(number).await?;
         if is_dry_run {
-            return self.validate_change(&**caller, &entry, None, change, HoldSource::File, true).await.map(drop);
+            return self.validate_change(&**caller, &entry, None, change, HoldSource::TradeFile, true).await.map(drop);
         }
         let party = Some(self.dependencies.names.address_book().party_text(&entry.party()));
         let name = InstructionSelector { reference: entry.reference.to_string(), party, version: None };
-        caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
+        caller.record_requested_change("kept instruction", json!({ "instruction": name, "change": change }))?;
         caller.check_still_valid()?;
         self.commit_change(caller, number, None, change.clone(), Some(file)).await
     }
@@ -108,13 +108,16 @@ impl ChangeProcessor {
         let task = seams::tasks::spawn(async move {
             processor.change_under_lock(&*task_caller, number, version, &change, file).await
         });
-        let timeout_error =
-            || outcome_unknown("a settlement attempt is in flight. The change takes effect only if that attempt fails");
+        let timeout_error = || {
+            outcome_unknown_error(
+                "a settlement attempt is in flight. The change takes effect only if that attempt fails",
+            )
+        };
         let change_result =
             timeout(RESPONSE_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(timeout_error)?;
         // Sync the store even if the change was refused, because the error may also reveal state that is not durable
         // yet.
-        self.state.store.sync().await.map_err(outcome_unknown)?;
+        self.shared_book.store.sync().await.map_err(outcome_unknown_error)?;
         change_result
     }
 
@@ -124,28 +127,35 @@ impl ChangeProcessor {
         name: &InstructionSelector,
         change: &QueuedChange,
     ) -> Result<QueuedPreview, EngineError> {
-        let entry =
-            self.state.get_instruction(self.queries.instruction_number(&caller.visibility(), name).await?).await?;
+        let entry = self
+            .shared_book
+            .get_instruction(self.queries.instruction_number(&caller.visibility(), name).await?)
+            .await?;
         let changed_entry =
-            self.validate_change(caller, &entry, name.version, change, HoldSource::Request, true).await?;
+            self.validate_change(caller, &entry, name.version, change, HoldSource::ExplicitRequest, true).await?;
         self.renderer.render_preview(changed_entry.as_ref().unwrap_or(&entry), changed_entry.is_none()).await
     }
 
-    pub(super) async fn release_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
-        caller.record_change("release after a restore", json!(null))?;
-        let released_count = self.state.with_book(|book| {
+    pub(super) async fn release_holds_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
+        caller.record_requested_change("release after a restore", json!(null))?;
+        let released_count = self.shared_book.with_book(|book| {
             let is_releasable = |entry: &&QueuedInstruction| {
                 matches!(entry.desk_hold, Some(HoldReason::RestoredFromBackup | HoldReason::NewJournal))
                     && check_may_submit(caller, entry).is_ok()
             };
-            let numbers: Vec<u64> =
-                book.open_instructions.values().map(|it| &it.entry).filter(is_releasable).map(|it| it.number).collect();
+            let numbers: Vec<u64> = book
+                .open_instructions
+                .values()
+                .map(|it| &it.instruction)
+                .filter(is_releasable)
+                .map(|it| it.serial_number)
+                .collect();
             numbers
                 .iter()
                 .for_each(|number| book.edit(*number, caller.name(), "released it", |entry| entry.desk_hold = None));
             numbers.len()
         });
-        self.state.store.sync().await.map(|()| released_count)
+        self.shared_book.store.sync().await.map(|()| released_count)
     }
 
     async fn change_under_lock(
@@ -156,21 +166,24 @@ impl ChangeProcessor {
         change: &QueuedChange,
         file: Option<SourceFile>,
     ) -> Result<(), EngineError> {
-        let lock = self.locks.acquire(*blake3::hash(&number.to_le_bytes()).as_bytes());
+        let lock = self.instruction_locks.acquire(*blake3::hash(&number.to_le_bytes()).as_bytes());
         let _guard = lock.lock().await;
-        let mut before = self.state.get_instruction(number).await?;
+        let mut before = self.shared_book.get_instruction(number).await?;
         if before.outcome.is_none() && self.reconciler.may_have_missed_acceptance(&before) {
-            Box::pin(self.reconciler.reconcile_entries(&[before])).await?;
-            before = self.state.get_instruction(number).await?;
+            Box::pin(self.reconciler.reconcile_instructions(&[before])).await?;
+            before = self.shared_book.get_instruction(number).await?;
         }
-        let actor = Actor::from_caller(caller, if file.is_some() { HoldSource::File } else { HoldSource::Request });
+        let actor = Actor::from_caller(
+            caller,
+            if file.is_some() { HoldSource::TradeFile } else { HoldSource::ExplicitRequest },
+        );
         let stops = usize::from(!matches!(change, QueuedChange::Release | QueuedChange::Approve));
         // Catch up with the ledger first, unless this change holds, amends or cancels an instruction that could still
         // settle. Such a change must block new settlement attempts first, so that none starts during the catch-up.
         let catches_up_first = before.outcome.is_none() && (stops == 0 || before.blocking_reason().is_some());
         if catches_up_first {
-            self.catch_up(before).await;
-            before = self.state.get_instruction(number).await?;
+            self.read_changes_from_other_desks(before).await;
+            before = self.shared_book.get_instruction(number).await?;
         }
         let changed_entry = self.validate_change(caller, &before, version, change, actor.source, false).await?;
         let Some(mut after) = changed_entry else { return Ok(()) };
@@ -178,28 +191,28 @@ impl ChangeProcessor {
             after.file_id = file.id;
             after.approval = if file.needs_approval { ApprovalStatus::Pending } else { after.approval };
         }
-        self.state
+        self.shared_book
             .with_book(|book| book.mark_stale(number).into_iter().for_each(|open| open.pending_change_count += stops));
         if stops > 0 && before.outcome.is_none() && !is_injected(InjectedBug::HoldOrCancelAcknowledgedEarly) {
             // Catch up with the ledger, because another desk may have settled the instruction or made an offer for it.
             // The change takes effect even if the ledger is unreachable.
             if !catches_up_first {
-                self.catch_up(before.clone()).await;
+                self.read_changes_from_other_desks(before.clone()).await;
             }
-            self.state.wait_until(number, |open| !open.may_settle()).await;
+            self.shared_book.wait_until(number, |open| !open.may_settle()).await;
         }
-        let is_applied = self.state.with_book(|book| {
+        let is_applied = self.shared_book.with_book(|book| {
             book.mark_stale(number).map(|open| open.pending_change_count -= stops).is_some_and(|()| {
-                self.apply(book, actor, change, &before.details, after);
+                self.apply_validated_change(book, actor, change, &before.details, after);
                 true
             })
         });
         if is_applied {
             return Ok(());
         }
-        match self.state.get_instruction(number).await? {
+        match self.shared_book.get_instruction(number).await? {
             ended if ended.state == QueuedState::Cancelled && *change == QueuedChange::Cancel => {
-                self.state.with_book(|book| book.request_cancellation(ended.references(), actor.name));
+                self.shared_book.with_book(|book| book.request_cancellation(ended.references(), actor.name));
                 Ok(())
             }
             ended => Err(already_ended_error(&ended, change)),
@@ -208,18 +221,18 @@ impl ChangeProcessor {
 
     /// Reads the changes that other desks have made to an instruction. If the ledger does not respond, the last known
     /// state is used.
-    async fn catch_up(&self, entry: QueuedInstruction) {
+    async fn read_changes_from_other_desks(&self, entry: QueuedInstruction) {
         drop(self.dependencies.follower.staleness_warning().await);
         let read = async {
             self.reconciler.apply_new_events().await?;
-            self.reconciler.reconcile_entries(&[entry]).await
+            self.reconciler.reconcile_instructions(&[entry]).await
         };
         drop(timeout(READ_TIMEOUT, Box::pin(read)).await);
     }
 
     /// Applies a validated change to the open instruction. Writes only the affected fields, because the desk may have
     /// changed other fields in the meantime.
-    fn apply(
+    fn apply_validated_change(
         &self,
         book: &mut InstructionBook,
         actor: Actor<'_>,
@@ -227,7 +240,7 @@ impl ChangeProcessor {
         before: &InstructionDetails,
         after: QueuedInstruction,
     ) {
-        let (number, actor_name, now) = (after.number, actor.name, book.now);
+        let (number, actor_name, now) = (after.serial_number, actor.name, book.now);
         match change {
             QueuedChange::Hold => book.apply_hold(number, actor, QueuedInstruction::place_hold),
             QueuedChange::Release => book.edit(number, actor_name, "released it", |entry| entry.release(actor, now)),
@@ -244,15 +257,18 @@ impl ChangeProcessor {
                 book.edit(number, actor_name, HistoryEvent::amended(amendment), |entry| {
                     (entry.details, entry.version) = (after.details, after.version);
                     if has_new_terms {
-                        (entry.tolerance, entry.is_counterparty_remote, entry.last_day) =
-                            (after.tolerance, after.is_counterparty_remote, after.last_day);
+                        (entry.tolerance, entry.is_counterparty_remote, entry.last_settlement_date) =
+                            (after.tolerance, after.is_counterparty_remote, after.last_settlement_date);
                         (entry.approval, entry.file_id) = (after.approval, after.file_id);
-                        entry.authors.extend(
-                            (!entry.authors.iter().any(|author| author == actor_name)).then(|| actor_name.to_owned()),
+                        entry.author_token_names.extend(
+                            (!entry.author_token_names.iter().any(|author| author == actor_name))
+                                .then(|| actor_name.to_owned()),
                         );
                         self.parser.apply_daily_threshold(entry, false);
-                        entry
-                            .restrict_to_amended_terms(after.file_id.filter(|_| actor.source == HoldSource::File), now);
+                        entry.restrict_to_amended_terms(
+                            after.file_id.filter(|_| actor.source == HoldSource::TradeFile),
+                            now,
+                        );
                     }
                 });
             }
@@ -300,7 +316,7 @@ impl ChangeProcessor {
             let reason = format!("is outdated: the instruction has version {}. Review it again", before.version);
             return Err(Problem::bad_request("version", reason).into());
         }
-        let (actor, now) = (Actor::from_caller(caller, source), self.dependencies.calendar.timestamp());
+        let (actor, now) = (Actor::from_caller(caller, source), self.dependencies.calendar.corrected_local_time());
         match change {
             QueuedChange::Release | QueuedChange::Approve
                 if before.blocking_reason() == Some(BlockingReason::TermsConflict) =>
@@ -378,7 +394,7 @@ pub(super) fn unseen_amendment_error(field: &str, entry: &QueuedInstruction) -> 
 
 pub(super) fn check_may_approve(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
     let name = caller.name();
-    if entry.authors.iter().any(|author| author == name) && !is_injected(InjectedBug::SelfApprovalAllowed) {
+    if entry.author_token_names.iter().any(|author| author == name) && !is_injected(InjectedBug::SelfApprovalAllowed) {
         let reason = format!("token {name} submitted or amended this instruction: another token must approve it");
         return Err(Problem::new(ProblemKind::Forbidden, reason));
     }
@@ -389,7 +405,7 @@ fn already_ended_error(entry: &QueuedInstruction, change: &QueuedChange) -> Engi
     let outcome = match &entry.outcome {
         Some((QueuedOutcome::Settled { transaction, .. }, _)) => format!("has settled in transaction {transaction}"),
         Some((QueuedOutcome::Cancelled(by), _)) => format!("was cancelled by {by}"),
-        Some((QueuedOutcome::Expired(_), _)) | None => format!("has expired after {}", entry.last_day),
+        Some((QueuedOutcome::Expired(_), _)) | None => format!("has expired after {}", entry.last_settlement_date),
     };
     EngineError::InstructionEnded(format!(
         "{:?} {outcome}, so it cannot be {}",

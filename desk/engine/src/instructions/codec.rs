@@ -16,11 +16,11 @@ const BACKUP_HOLD_TEXT: &str = "the desk has started from a backup, which lacks 
 const NEW_JOURNAL_HOLD_TEXT: &str = "the desk has started with a new journal, so the ledger may have been restored or replaced. \
     If it is still to settle, release it, or all such with POST /v1/day/release";
 /// The prefix and suffix that surround the caller's name in the stored text of a hold, for each hold source.
-/// `HoldSource::File` must come first, because it has the same suffix as `HoldSource::Request`.
+/// `HoldSource::TradeFile` must come first, because it has the same suffix as `HoldSource::ExplicitRequest`.
 const CALLER_HOLD_TEMPLATES: [(HoldSource, &str, &str); 3] = [
-    (HoldSource::File, "a file of ", " has put it on hold"),
-    (HoldSource::Request, "", " has put it on hold"),
-    (HoldSource::Submission, "", " has kept it on hold"),
+    (HoldSource::TradeFile, "a file of ", " has put it on hold"),
+    (HoldSource::ExplicitRequest, "", " has put it on hold"),
+    (HoldSource::SubmittedOnHold, "", " has kept it on hold"),
 ];
 const CHOSEN_FOR_NETTING_TEXT: &str = "chose it for netting";
 const AMENDMENT_PREFIX: &str = "amended it: ";
@@ -28,7 +28,7 @@ const AMENDMENT_PREFIX: &str = "amended it: ";
 impl BorshSerialize for HoldReason {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         match self {
-            Self::Caller(by, source) => {
+            Self::RequestedByCaller(by, source) => {
                 let (_, prefix, suffix) = CALLER_HOLD_TEMPLATES
                     .iter()
                     .find(|(listed_source, ..)| listed_source == source)
@@ -46,7 +46,7 @@ impl BorshDeserialize for HoldReason {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
         let text = String::deserialize_reader(reader)?;
         let caller_hold = CALLER_HOLD_TEMPLATES.into_iter().find_map(|(source, prefix, suffix)| {
-            Some(Self::Caller(text.strip_prefix(prefix)?.strip_suffix(suffix)?.to_owned(), source))
+            Some(Self::RequestedByCaller(text.strip_prefix(prefix)?.strip_suffix(suffix)?.to_owned(), source))
         });
         Ok(match text.as_str() {
             BACKUP_HOLD_TEXT => Self::RestoredFromBackup,

@@ -8,15 +8,15 @@ use client::strategy::Outbox;
 use crate::base::disk::DeskDisk;
 use crate::history::assets::AssetCache;
 use crate::history::calendar::Calendar;
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::holdings::Holdings;
 use crate::history::journal::Journal;
 use crate::history::lookup::SettlementLookup;
 use crate::history::names::NameRegistry;
-use crate::history::view::Presenter;
+use crate::history::view::SettlementPresenter;
 use crate::settle::control_log::ControlLog;
 use crate::settle::gate::SettlementGate;
-use crate::settle::proposals::Proposals;
+use crate::settle::proposals::ProposalService;
 use crate::settle::settler::Settler;
 
 /// The engine components that the instruction service uses.
@@ -31,10 +31,10 @@ pub(crate) struct InstructionDependencies {
     pub(crate) journal: Arc<Journal>,
     pub(crate) names: Arc<NameRegistry>,
     pub(crate) assets: Arc<AssetCache>,
-    pub(crate) follower: Arc<Follower>,
+    pub(crate) follower: Arc<LedgerFollower>,
     pub(crate) settlement_lookup: Arc<SettlementLookup>,
-    pub(crate) proposals: Arc<Proposals>,
+    pub(crate) proposals: Arc<ProposalService>,
     pub(crate) settler: Arc<Settler>,
     pub(crate) holdings: Arc<Holdings>,
-    pub(crate) presenter: Arc<Presenter>,
+    pub(crate) presenter: Arc<SettlementPresenter>,
 }

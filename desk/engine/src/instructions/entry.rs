@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::hold::HoldReason;
-use super::matching::{SideId, TradeSide, reference_hash, security_and_cash};
+use super::matching::{SideId, TradeSide, reference_hash, sort_security_before_cash};
 use super::steps::{HistoryEvent, HistoryStep};
 use crate::model::calendar::SettlementDate;
 use crate::model::control::ApprovalStatus;
@@ -106,7 +106,7 @@ pub(super) struct InstructionDetails {
     pub(super) counterparty_reference: Option<SettlementReference>,
     pub(super) common_reference: Option<SettlementReference>,
     pub(super) date: Option<SettlementDate>,
-    pub(super) last_day: Option<SettlementDate>,
+    pub(super) last_settlement_date: Option<SettlementDate>,
     pub(super) priority: u8,
     pub(super) tolerance: Option<Quantity>,
 }
@@ -131,7 +131,7 @@ impl InstructionDetails {
 
     /// Whether the instruction is the side of a trade that pays the cash.
     pub(super) fn is_purchase(&self) -> bool {
-        let cash = self.received_leg.map(|receive| security_and_cash([self.delivered_leg, receive])[1]);
+        let cash = self.received_leg.map(|receive| sort_security_before_cash([self.delivered_leg, receive])[1]);
         self.action == QueuedAction::Trade && cash == Some(self.delivered_leg)
     }
 
@@ -146,7 +146,7 @@ pub(super) enum QueuedOutcome {
     Settled {
         transaction: TransactionId,
         /// The journal cursor of the settlement event.
-        position: String,
+        journal_cursor: String,
         legs: Vec<Leg>,
         is_netted: bool,
     },
@@ -159,7 +159,7 @@ pub(super) enum QueuedOutcome {
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct QueuedInstruction {
     /// The instruction's serial number, assigned in the order in which instructions are queued.
-    pub(super) number: u64,
+    pub(super) serial_number: u64,
     pub(super) reference: SettlementReference,
     pub(super) details: InstructionDetails,
     /// The digest of the original details, which identifies a resubmission even after an amendment.
@@ -167,7 +167,7 @@ pub(super) struct QueuedInstruction {
     /// The instruction's version, which starts at 1 and increases with each amendment.
     pub(super) version: u32,
     /// The last day on which settlement is attempted: the date given in `details`, or else the default.
-    pub(super) last_day: SettlementDate,
+    pub(super) last_settlement_date: SettlementDate,
     pub(super) tolerance: Quantity,
     /// Whether the counterparty submits its side of the trade at another desk.
     pub(super) is_counterparty_remote: bool,
@@ -175,7 +175,7 @@ pub(super) struct QueuedInstruction {
     pub(super) file_id: Option<u64>,
     pub(super) approval: ApprovalStatus,
     /// The names of the access tokens that submitted or amended the instruction.
-    pub(super) authors: Vec<String>,
+    pub(super) author_token_names: Vec<String>,
     /// The hold that the desk itself placed, if any. Holds that callers requested are stored in `controls`.
     pub(super) desk_hold: Option<HoldReason>,
     /// The matched side of the trade, with the counterparty's reference.
@@ -229,17 +229,17 @@ impl QueuedInstruction {
     ///
     /// A direct proposal, or an offer imported from the ledger's state, is recognised by its terms id.
     pub(super) fn matches_offer(&self, record: &SettlementRecord) -> bool {
-        let is_derived = record.event_with_reference(&self.party(), &self.reference).is_none()
+        let is_derived = record.event_kind_for_reference(&self.party(), &self.reference).is_none()
             && OfferReference::from_record(record).is_some();
         self.needs_offer()
             && record.status() != SettlementStatus::Settled
-            && (is_derived || record.terms == Some(self.terms().id()))
+            && (is_derived || record.terms_id == Some(self.terms().id()))
     }
 
     /// Whether `record` is a direct (not queued) proposal with this instruction's party, reference and legs. The nonce
     /// is ignored, because it may be derived from another reference.
     pub(super) fn matches_direct_proposal(&self, record: &SettlementRecord) -> bool {
-        record.event_with_reference(&self.party(), &self.reference) == Some(EventKind::Proposed)
+        record.event_kind_for_reference(&self.party(), &self.reference) == Some(EventKind::Proposed)
             && record.has_legs(&self.details.legs())
     }
 
@@ -259,7 +259,7 @@ impl QueuedInstruction {
     /// the instruction is not a trade.
     pub(super) fn trade_side(&self) -> Option<TradeSide> {
         let receive = self.details.received_leg.filter(|_| self.details.action == QueuedAction::Trade)?;
-        let [security, cash] = security_and_cash([self.details.delivered_leg, receive]);
+        let [security, cash] = sort_security_before_cash([self.details.delivered_leg, receive]);
         Some(TradeSide {
             is_buyer: self.details.is_purchase(),
             security,

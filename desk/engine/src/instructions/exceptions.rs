@@ -17,7 +17,7 @@ use crate::model::control::BlockingReason;
 use crate::model::record::SettlementStatus;
 
 /// The number of instructions per comparison with the journal. Each comparison blocks payments from using the journal.
-const ENTRIES_PER_READ: usize = 256;
+const INSTRUCTIONS_PER_READ: usize = 256;
 /// The pause after a scan of all cancelled instructions, as a multiple of the scan's duration. The pause is at least
 /// [`SCAN_PAUSE_MIN`].
 const SCAN_PAUSE_FACTOR: u32 = 100;
@@ -27,7 +27,7 @@ const SCAN_PAUSE_MIN: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct CancellationAuditor {
     pub(super) dependencies: Arc<InstructionDependencies>,
-    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) shared_book: Arc<SharedInstructionBook>,
     pub(super) reconciler: Arc<Reconciler>,
 }
 
@@ -49,13 +49,13 @@ impl CancellationAuditor {
         let mut before = u64::MAX;
         loop {
             let mut page = self
-                .state
+                .shared_book
                 .store
-                .scan(InstructionScanFilter::Ended(QueuedState::Cancelled), before, ENTRIES_PER_READ)
+                .scan(InstructionScanFilter::Ended(QueuedState::Cancelled), before, INSTRUCTIONS_PER_READ)
                 .await?;
             let Some(last) = page.last() else { return Ok(()) };
-            before = last.number;
-            page.retain(|entry| entry.controls.violation.is_none());
+            before = last.serial_number;
+            page.retain(|entry| entry.controls.violation_description.is_none());
             if !self
                 .dependencies
                 .journal
@@ -79,7 +79,7 @@ impl CancellationAuditor {
             }
             Some((QueuedOutcome::Settled { .. }, _)) | None => None,
         };
-        let Some(stop) = stop.filter(|_| entry.controls.violation.is_none()) else { return Ok(entry) };
+        let Some(stop) = stop.filter(|_| entry.controls.violation_description.is_none()) else { return Ok(entry) };
         for reference in entry.references() {
             let Some(record) = self.reconciler.settlement_with_reference(&reference).await? else { continue };
             // Do not report a violation if the instruction was suspended because another settlement had used its
@@ -87,8 +87,8 @@ impl CancellationAuditor {
             let was_known = matches!(entry.desk_hold, Some(HoldReason::Suspended(_))) && !entry.is_settled_by(&record);
             let is_visible = entry.details.signers().iter().all(|party| record.involves(party));
             if record.status() == SettlementStatus::Settled && is_visible && !was_known {
-                entry.record_violation(stop, record.transaction, self.dependencies.calendar.timestamp());
-                self.state.store.write(vec![entry.clone()]);
+                entry.record_violation(stop, record.transaction, self.dependencies.calendar.corrected_local_time());
+                self.shared_book.store.write(vec![entry.clone()]);
             }
         }
         Ok(entry)

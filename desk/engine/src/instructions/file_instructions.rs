@@ -33,7 +33,7 @@ use crate::model::visibility::Visibility;
 use crate::settle::gate::ReferenceGuard;
 
 /// The number of instructions per read from the store.
-const ENTRIES_PER_READ: usize = 1_000;
+const INSTRUCTIONS_PER_READ: usize = 1_000;
 
 /// The terms that a file line states. Omitted fields keep the instruction's current values.
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ pub(crate) struct FileLineTerms {
     pub(crate) is_issue: bool,
     pub(crate) common_reference: Option<SettlementReference>,
     pub(crate) date: Option<SettlementDate>,
-    pub(crate) last_day: Option<SettlementDate>,
+    pub(crate) last_settlement_date: Option<SettlementDate>,
     pub(crate) priority: Option<u8>,
 }
 
@@ -108,7 +108,7 @@ impl FileLineTerms {
             received_leg: other.first().copied(),
             common_reference: common_reference.or_else(|| details.common_reference.clone()),
             date: self.date.or(details.date),
-            last_day: self.last_day.or(details.last_day),
+            last_settlement_date: self.last_settlement_date.or(details.last_settlement_date),
             priority: self.priority.unwrap_or(details.priority),
             ..details.clone()
         })
@@ -120,7 +120,7 @@ impl FileLineTerms {
         let blank = InstructionDetails {
             common_reference,
             date,
-            last_day,
+            last_settlement_date: last_day,
             tolerance,
             priority: DEFAULT_PRIORITY,
             ..entry.details.clone()
@@ -133,7 +133,7 @@ impl FileLineTerms {
 #[derive(Debug)]
 pub(crate) struct FileChangeProcessor {
     pub(super) dependencies: Arc<InstructionDependencies>,
-    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) shared_book: Arc<SharedInstructionBook>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) publisher: Arc<ControlPublisher>,
     pub(super) queries: Arc<InstructionQueries>,
@@ -142,12 +142,13 @@ pub(crate) struct FileChangeProcessor {
 impl FileChangeProcessor {
     /// Returns the serial number of the queued instruction for each reference, if any. A cancelled or expired
     /// instruction is included until its reference is used on the ledger.
-    pub(crate) async fn effective_instruction_numbers(
+    pub(crate) async fn instruction_numbers_for_references(
         &self,
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<Vec<Option<u64>>, Problem> {
         let mut numbers = Vec::with_capacity(references.len());
-        for (reference, found) in references.iter().zip(self.state.store.look_up_references(references.clone()).await?)
+        for (reference, found) in
+            references.iter().zip(self.shared_book.store.find_instructions_by_reference(references.clone()).await?)
         {
             numbers.push(match found {
                 Some((_, true)) if self.reconciler.settlement_with_reference(reference).await?.is_some() => None,
@@ -163,10 +164,11 @@ impl FileChangeProcessor {
         party: Party,
         reference: SettlementReference,
     ) -> Result<Option<Vec<Leg>>, Problem> {
-        let Some(number) = self.effective_instruction_numbers(vec![(party, reference)]).await?.pop().flatten() else {
+        let Some(number) = self.instruction_numbers_for_references(vec![(party, reference)]).await?.pop().flatten()
+        else {
             return Ok(None);
         };
-        Ok(Some(self.state.get_instruction(number).await?.details.legs()))
+        Ok(Some(self.shared_book.get_instruction(number).await?.details.legs()))
     }
 
     /// Returns the parties that have queued an instruction under `reference`, each with the instruction's number.
@@ -174,9 +176,9 @@ impl FileChangeProcessor {
         &self,
         reference: SettlementReference,
     ) -> Result<Vec<(Party, u64)>, Problem> {
-        let users = self.state.store.parties_using_reference(reference.clone()).await?;
+        let users = self.shared_book.store.parties_using_reference(reference.clone()).await?;
         let numbers = self
-            .effective_instruction_numbers(users.iter().map(|(party, _)| (*party, reference.clone())).collect())
+            .instruction_numbers_for_references(users.iter().map(|(party, _)| (*party, reference.clone())).collect())
             .await?;
         Ok(users.into_iter().zip(numbers).filter_map(|((party, _), number)| Some((party, number?))).collect())
     }
@@ -188,11 +190,12 @@ impl FileChangeProcessor {
         reference: SettlementReference,
         time: ledger::LogTime,
     ) -> Result<bool, Problem> {
-        let Some(number) = self.state.store.instruction_numbers(vec![(party, reference)]).await?.pop().flatten() else {
+        let Some(number) = self.shared_book.store.instruction_numbers(vec![(party, reference)]).await?.pop().flatten()
+        else {
             return Ok(false);
         };
         Ok(self
-            .state
+            .shared_book
             .get_instruction(number)
             .await?
             .history
@@ -207,7 +210,7 @@ impl FileChangeProcessor {
         number: u64,
         request: &LineRequest,
     ) -> Result<Vec<QueuedChange>, EngineError> {
-        let entry = self.state.get_instruction(number).await?;
+        let entry = self.shared_book.get_instruction(number).await?;
         if request.is_cancellation {
             let is_over = entry.state == QueuedState::Expired
                 || (entry.state == QueuedState::Cancelled && request.is_hold_or_cancel_recorded);
@@ -251,7 +254,7 @@ impl FileChangeProcessor {
         // predates another desk's hold.
         let is_first_file = request.file_id.is_some() && request.file_id == entry.file_id;
         let is_held_by_file =
-            !is_first_file && !entry.releasable_holds(Actor::from_caller(caller, HoldSource::File)).is_empty();
+            !is_first_file && !entry.releasable_holds(Actor::from_caller(caller, HoldSource::TradeFile)).is_empty();
         let may_release = entry.details.signers().iter().all(|party| caller.check_may_act_for(party).is_ok());
         changes.extend(
             (is_held_by_file && may_release && !request.is_hold && !request.is_amendment && entry.outcome.is_none())
@@ -278,21 +281,21 @@ impl FileChangeProcessor {
                 .and(stated.common_reference.as_ref())
                 .map(ToString::to_string),
             settlement_date: terms.date.map(|date| date.to_string()),
-            last_day: terms.last_day.map(|date| date.to_string()),
+            last_day: terms.last_settlement_date.map(|date| date.to_string()),
             priority: terms.priority,
             ..Amendment::default()
         })
     }
 
     /// Returns the current view of an instruction, and whether its party is the buyer in a trade.
-    pub(crate) async fn view_for_line(
+    pub(crate) async fn instruction_view_for_report(
         &self,
         visibility: &Visibility,
         number: u64,
     ) -> Result<(QueuedView, bool), Problem> {
         Ok((
             self.queries.views_after_publication(visibility, vec![number]).await?.swap_remove(0),
-            self.state.get_instruction(number).await?.details.is_purchase(),
+            self.shared_book.get_instruction(number).await?.details.is_purchase(),
         ))
     }
 
@@ -303,9 +306,13 @@ impl FileChangeProcessor {
     ) -> Result<FileInstructions, Problem> {
         let (mut states, mut before) = (BTreeMap::new(), u64::MAX);
         loop {
-            let page = self.state.store.scan(InstructionScanFilter::FromFile(file), before, ENTRIES_PER_READ).await?;
+            let page = self
+                .shared_book
+                .store
+                .scan(InstructionScanFilter::FromFile(file), before, INSTRUCTIONS_PER_READ)
+                .await?;
             let Some(last) = page.last() else { break };
-            before = last.number;
+            before = last.serial_number;
             for entry in page.iter().filter(|entry| is_visible(visibility, entry)) {
                 *states.entry(entry.state.name().to_owned()).or_default() += 1;
             }
@@ -313,8 +320,8 @@ impl FileChangeProcessor {
         Ok(FileInstructions { states, approval: self.pending_approval_summary(visibility, file).await? })
     }
 
-    pub(super) fn files_awaiting_approval(&self, visibility: &Visibility) -> BTreeMap<u64, u64> {
-        self.state.with_book(|book| {
+    pub(super) fn pending_approval_counts_by_file(&self, visibility: &Visibility) -> BTreeMap<u64, u64> {
+        self.shared_book.with_book(|book| {
             let mut files = BTreeMap::new();
             instructions_awaiting_approval(book, visibility)
                 .filter_map(|entry| entry.file_id)
@@ -329,10 +336,10 @@ impl FileChangeProcessor {
         file: u64,
         digest: Option<&str>,
     ) -> Result<usize, Problem> {
-        caller.record_change("approval of a file", json!({ "file": file.to_string(), "digest": digest }))?;
+        caller.record_requested_change("approval of a file", json!({ "file": file.to_string(), "digest": digest }))?;
         caller.check_still_valid()?;
         let visibility = caller.visibility();
-        let numbers = self.state.with_book(|book| {
+        let numbers = self.shared_book.with_book(|book| {
             let entries: Vec<&QueuedInstruction> =
                 instructions_awaiting_approval(book, &visibility).filter(|entry| entry.file_id == Some(file)).collect();
             if !entries.is_empty() && digest.is_some_and(|digest| digest != instructions_digest(&entries)) {
@@ -350,28 +357,28 @@ impl FileChangeProcessor {
                 return Err(unseen_amendment_error("digest", unseen));
             }
             let now = book.now;
-            let numbers: Vec<u64> = entries.iter().map(|entry| entry.number).collect();
+            let numbers: Vec<u64> = entries.iter().map(|entry| entry.serial_number).collect();
             for number in &numbers {
                 book.edit(*number, caller.name(), "approved it with its file", |entry| entry.approve(now));
             }
             Ok(numbers)
         })?;
-        self.state.store.sync().await?;
+        self.shared_book.store.sync().await?;
         let count = numbers.len();
         drop(timeout(SETTLING_TIMEOUT, self.reconciler.wait_until_quiescent(numbers)).await);
         Ok(count)
     }
 
-    pub(super) fn record_file_seen(&self, caller: &dyn Caller, file: u64, digest: &str) {
+    pub(super) fn record_file_seen_by_approver(&self, caller: &dyn Caller, file: u64, digest: &str) {
         let visibility = caller.visibility();
-        self.state.with_book(|book| {
+        self.shared_book.with_book(|book| {
             let entries: Vec<&QueuedInstruction> =
                 instructions_awaiting_approval(book, &visibility).filter(|entry| entry.file_id == Some(file)).collect();
             if digest == instructions_digest(&entries) {
-                let seen_versions: Vec<_> = entries.iter().map(|entry| (entry.number, entry.version)).collect();
+                let seen_versions: Vec<_> = entries.iter().map(|entry| (entry.serial_number, entry.version)).collect();
                 seen_versions
                     .into_iter()
-                    .for_each(|(number, version)| book.record_version_seen(caller.name(), number, version));
+                    .for_each(|(number, version)| book.record_amendment_seen(caller.name(), number, version));
             }
         });
     }
@@ -394,8 +401,8 @@ impl FileChangeProcessor {
         reference: &SettlementReference,
         actor: &str,
     ) -> Result<(), Problem> {
-        let store_write = self.state.store.add_cancellation(party, reference.clone(), actor.to_owned());
-        self.state.with_book(|book| book.request_cancellation(vec![(party, reference.clone())], actor));
+        let store_write = self.shared_book.store.add_cancellation(party, reference.clone(), actor.to_owned());
+        self.shared_book.with_book(|book| book.request_cancellation(vec![(party, reference.clone())], actor));
         store_write.await
     }
 
@@ -410,7 +417,7 @@ impl FileChangeProcessor {
         file: u64,
     ) -> Result<Option<FileApproval>, Problem> {
         let mut sums = BTreeMap::<(Party, AssetType), i128>::new();
-        let mut approval = self.state.with_book(|book| {
+        let mut approval = self.shared_book.with_book(|book| {
             let entries: Vec<&QueuedInstruction> =
                 instructions_awaiting_approval(book, visibility).filter(|entry| entry.file_id == Some(file)).collect();
             for entry in &entries {
@@ -421,7 +428,7 @@ impl FileChangeProcessor {
                 }
             }
             let authors: std::collections::BTreeSet<&String> =
-                entries.iter().flat_map(|entry| &entry.authors).collect();
+                entries.iter().flat_map(|entry| &entry.author_token_names).collect();
             FileApproval {
                 instructions: saturating::to_u64(entries.len()),
                 delivers: Vec::new(),
@@ -449,9 +456,10 @@ fn instructions_awaiting_approval<'a>(
     book: &'a InstructionBook,
     visibility: &'a Visibility,
 ) -> impl Iterator<Item = &'a QueuedInstruction> {
-    let numbers =
-        book.numbers_by_state.range((QueuedState::AwaitingApproval, 0)..=(QueuedState::AwaitingApproval, u64::MAX));
-    let entries = numbers.filter_map(|(_, number)| Some(&book.open_instructions.get(number)?.entry));
+    let numbers = book
+        .instruction_numbers_by_state
+        .range((QueuedState::AwaitingApproval, 0)..=(QueuedState::AwaitingApproval, u64::MAX));
+    let entries = numbers.filter_map(|(_, number)| Some(&book.open_instructions.get(number)?.instruction));
     entries.filter(|entry| entry.approval == ApprovalStatus::Pending && is_visible(visibility, entry))
 }
 

@@ -9,7 +9,7 @@ use crate::model::control::HoldSource;
 pub(crate) enum HoldReason {
     /// A caller requested the hold. Contains the name of its access token, and how it made the request. Since storage
     /// format 2, these holds are stored in `InstructionControls`.
-    Caller(String, HoldSource),
+    RequestedByCaller(String, HoldSource),
     /// The desk placed the hold because it started from a backup, which may be missing later holds and cancellations.
     RestoredFromBackup,
     /// The desk placed the hold because it started with a new journal, so the ledger may have been restored or
@@ -22,9 +22,9 @@ pub(crate) enum HoldReason {
 impl fmt::Display for HoldReason {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Caller(by, HoldSource::Request) => write!(out, "{by} has put it on hold"),
-            Self::Caller(by, HoldSource::Submission) => write!(out, "{by} submitted it on hold"),
-            Self::Caller(by, HoldSource::File) => write!(out, "a file from {by} has put it on hold"),
+            Self::RequestedByCaller(by, HoldSource::ExplicitRequest) => write!(out, "{by} has put it on hold"),
+            Self::RequestedByCaller(by, HoldSource::SubmittedOnHold) => write!(out, "{by} submitted it on hold"),
+            Self::RequestedByCaller(by, HoldSource::TradeFile) => write!(out, "a file from {by} has put it on hold"),
             Self::RestoredFromBackup => out.write_str(
                 "the desk has started from a backup, which may be missing stops that never reached the ledger. \
                  Reapply them, then release this instruction, or release all with POST /v1/day/release",

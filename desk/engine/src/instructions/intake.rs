@@ -17,7 +17,7 @@ use super::request::RequestParser;
 use super::search::InstructionQueries;
 use super::state::SharedInstructionBook;
 use super::view::{InstructionRenderer, QueuedPreview, QueuedView};
-use crate::base::error::{EngineError, outcome_unknown};
+use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::instructions::entry::{Actor, InstructionControls};
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
@@ -39,7 +39,7 @@ const CONCURRENT_PARSES_MAX: usize = 64;
 
 /// A parsed instruction that has not been queued yet, with its related journal records.
 struct InstructionDraft {
-    entry: QueuedInstruction,
+    instruction: QueuedInstruction,
     /// The settlement that has already used one of the instruction's references.
     prior_settlement: Option<SettlementRecord>,
     /// An earlier offer for the instruction.
@@ -60,7 +60,7 @@ enum Admission {
 #[derive(Debug)]
 pub(super) struct InstructionIntake {
     pub(super) dependencies: Arc<InstructionDependencies>,
-    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) shared_book: Arc<SharedInstructionBook>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) renderer: Arc<InstructionRenderer>,
     pub(super) queries: Arc<InstructionQueries>,
@@ -90,10 +90,10 @@ impl InstructionIntake {
         }
         for (index, (request, number)) in requests.iter().zip(&numbers).enumerate() {
             if let Err(refusal) = number {
-                caller.record_end(index, &request.as_instruction(), Err(refusal));
+                caller.record_instruction_result(index, &request.as_instruction(), Err(refusal));
             }
         }
-        self.state.wait_while_settling(numbers.iter().flatten().copied().collect()).await;
+        self.shared_book.wait_while_settling(numbers.iter().flatten().copied().collect()).await;
         let (visibility, mut views) = (caller.visibility(), Vec::with_capacity(numbers.len()));
         for batch in numbers.chunks(ADMISSION_BATCH_MAX) {
             let mut response_views = self
@@ -103,8 +103,9 @@ impl InstructionIntake {
                 .map(Vec::into_iter);
             views.extend(batch.iter().map(|number| {
                 number.clone()?;
-                let view = response_views.as_mut().map_err(outcome_unknown)?.next();
-                Ok(view.ok_or_else(|| outcome_unknown("the instruction is missing from the instruction database"))?)
+                let view = response_views.as_mut().map_err(outcome_unknown_error)?.next();
+                Ok(view
+                    .ok_or_else(|| outcome_unknown_error("the instruction is missing from the instruction database"))?)
             }));
         }
         for (request, view) in requests.iter().zip(&views) {
@@ -122,15 +123,17 @@ impl InstructionIntake {
     ) -> Result<QueuedPreview, EngineError> {
         self.catch_up().await?;
         let draft = self.build_draft(caller, request, true).await?;
-        let existing = self.state.store.instruction_numbers(draft.entry.references()).await?;
+        let existing = self.shared_book.store.instruction_numbers(draft.instruction.references()).await?;
         match self.classify_draft(caller, draft, existing).await? {
             Admission::New(mut draft) => {
                 self.add_controls(caller, &mut draft, true);
-                draft.entry.merge_controls(&draft.control_chains, self.dependencies.calendar.timestamp());
-                self.renderer.render_preview(&draft.entry, draft.prior_settlement.is_some()).await
+                draft
+                    .instruction
+                    .merge_controls(&draft.control_chains, self.dependencies.calendar.corrected_local_time());
+                self.renderer.render_preview(&draft.instruction, draft.prior_settlement.is_some()).await
             }
             Admission::Resubmission(number) => {
-                self.renderer.render_preview(&self.state.get_instruction(number).await?, true).await
+                self.renderer.render_preview(&self.shared_book.get_instruction(number).await?, true).await
             }
         }
     }
@@ -146,7 +149,10 @@ impl InstructionIntake {
         let drafts = requests.iter().map(|request| self.audit_and_build_draft(caller, request)).collect::<Vec<_>>();
         let drafts: Vec<Result<InstructionDraft, EngineError>> =
             stream::iter(drafts).buffered(CONCURRENT_PARSES_MAX).collect().await;
-        if drafts.iter().flatten().any(|draft| draft.entry.is_counterparty_remote && draft.entry.trade_side().is_some())
+        if drafts
+            .iter()
+            .flatten()
+            .any(|draft| draft.instruction.is_counterparty_remote && draft.instruction.trade_side().is_some())
         {
             // Catch up so that matching sees all existing offers. If that fails, the instructions are still queued.
             drop(self.dependencies.follower.staleness_warning().await);
@@ -154,25 +160,25 @@ impl InstructionIntake {
         }
         // Hold the lock from the duplicate check in the store until the new entries are written.
         let mut last_number = self.last_instruction_number.lock().await;
-        let references = drafts.iter().flatten().flat_map(|draft| draft.entry.references()).collect();
-        let mut existing = match self.state.store.instruction_numbers(references).await {
+        let references = drafts.iter().flatten().flat_map(|draft| draft.instruction.references()).collect();
+        let mut existing = match self.shared_book.store.instruction_numbers(references).await {
             Ok(existing) => existing.into_iter(),
             Err(problem) => return requests.iter().map(|_| Err(problem.clone().into())).collect(),
         };
         let free_capacity =
-            OPEN_INSTRUCTIONS_MAX.saturating_sub(self.state.with_book(|book| book.open_instructions.len()));
+            OPEN_INSTRUCTIONS_MAX.saturating_sub(self.shared_book.with_book(|book| book.open_instructions.len()));
         let (mut new, mut results) = (Vec::<InstructionDraft>::new(), Vec::new());
         let mut repeated_holds = Vec::new();
         let mut index_by_reference = BTreeMap::<NoteId, usize>::new();
         for draft in drafts {
             let admission_result = async {
                 let mut draft = draft?;
-                let reference_ids = draft.entry.reference_ids();
+                let reference_ids = draft.instruction.reference_ids();
                 let existing = existing.by_ref().take(reference_ids.len()).collect();
                 if let Some(earlier) = reference_ids.iter().find_map(|note| new.get(*index_by_reference.get(note)?)) {
-                    return check_resubmission(&earlier.entry, &draft.entry);
+                    return check_resubmission(&earlier.instruction, &draft.instruction);
                 }
-                draft.entry.number = *last_number + 1;
+                draft.instruction.serial_number = *last_number + 1;
                 let hold = draft.hold;
                 match self.classify_draft(caller, draft, existing).await? {
                     Admission::Resubmission(number) => {
@@ -196,21 +202,33 @@ impl InstructionIntake {
             };
             results.push(admission_result.await);
         }
-        self.state.with_book(|book| {
+        self.shared_book.with_book(|book| {
             for (number, source) in repeated_holds {
-                book.apply_hold(number, Actor::from_caller(caller, source), QueuedInstruction::repeat_hold);
+                book.apply_hold(
+                    number,
+                    Actor::from_caller(caller, source),
+                    QueuedInstruction::place_hold_on_resubmission,
+                );
             }
             for mut draft in new {
                 self.add_controls(caller, &mut draft, false);
-                let InstructionDraft { entry, prior_settlement, prior_offer, control_chains: chains, hold, .. } = draft;
-                let (number, event) = (entry.number, if hold.is_some() { "kept it, on hold" } else { "kept it" });
+                let InstructionDraft {
+                    instruction: entry,
+                    prior_settlement,
+                    prior_offer,
+                    control_chains: chains,
+                    hold,
+                    ..
+                } = draft;
+                let (number, event) =
+                    (entry.serial_number, if hold.is_some() { "kept it, on hold" } else { "kept it" });
                 book.insert(entry);
                 book.edit(number, caller.name(), event, |_entry| {});
                 book.merge_controls(number, &chains);
                 // Make the publisher task reread the instruction's holds from the ledger, because a release may have
                 // committed since they were read.
-                book.must_wake_publisher |=
-                    chains.iter().any(|it| !it.revisions.is_empty()) && book.pending_publications.insert(number);
+                book.must_wake_publisher |= chains.iter().any(|it| !it.revision_ids.is_empty())
+                    && book.instructions_awaiting_publication.insert(number);
                 prior_offer.iter().for_each(|record| book.apply_event(record));
                 prior_settlement.iter().for_each(|record| book.apply_reference_use(number, record));
             }
@@ -223,7 +241,7 @@ impl InstructionIntake {
         caller: &dyn Caller,
         request: &QueuedRequest,
     ) -> Result<InstructionDraft, EngineError> {
-        caller.record_change("instruction to keep", json!(request))?;
+        caller.record_requested_change("instruction to keep", json!(request))?;
         caller.check_still_valid()?;
         Box::pin(self.build_draft(caller, request, false)).await
     }
@@ -236,16 +254,16 @@ impl InstructionIntake {
     ) -> Result<InstructionDraft, EngineError> {
         let (reference, details) = self.parser.parse_request(caller, request, is_dry_run).await?;
         let entry = QueuedInstruction {
-            number: 0,
+            serial_number: 0,
             reference,
             original_digest: details.digest(),
             version: 1,
-            last_day: SettlementDate::default(),
+            last_settlement_date: SettlementDate::default(),
             tolerance: Quantity::ZERO,
             is_counterparty_remote: !self.dependencies.names.is_own_party(&details.counterparty()),
             file_id: request.file,
             approval: if request.needs_approval { ApprovalStatus::Pending } else { ApprovalStatus::NotNeeded },
-            authors: Vec::new(),
+            author_token_names: Vec::new(),
             desk_hold: None,
             controls: InstructionControls::default(),
             matched_side: None,
@@ -256,12 +274,15 @@ impl InstructionIntake {
             details,
         };
         let claim = if is_dry_run { None } else { Some(self.reconciler.lock_references(entry.references()).await?) };
-        let (prior_settlement, prior_offer) = self.reconciler.recorded_settlements(&entry).await?;
+        let (prior_settlement, prior_offer) = self.reconciler.find_settlement_and_last_offer(&entry).await?;
         let chains = self.reconciler.read_control_chains(&entry).await?;
-        let hold =
-            request.hold.then_some(if request.file.is_some() { HoldSource::File } else { HoldSource::Submission });
+        let hold = request.hold.then_some(if request.file.is_some() {
+            HoldSource::TradeFile
+        } else {
+            HoldSource::SubmittedOnHold
+        });
         Ok(InstructionDraft {
-            entry,
+            instruction: entry,
             prior_settlement,
             prior_offer,
             control_chains: chains,
@@ -275,13 +296,13 @@ impl InstructionIntake {
     fn add_controls(
         &self,
         caller: &dyn Caller,
-        InstructionDraft { entry, prior_settlement, hold, .. }: &mut InstructionDraft,
+        InstructionDraft { instruction: entry, prior_settlement, hold, .. }: &mut InstructionDraft,
         is_dry_run: bool,
     ) {
         if prior_settlement.is_some() {
             return;
         }
-        let now = self.dependencies.calendar.timestamp();
+        let now = self.dependencies.calendar.corrected_local_time();
         self.parser.apply_daily_threshold(entry, is_dry_run);
         entry.restrict_to_initial_terms(now);
         hold.iter().for_each(|source| entry.place_hold(Actor::from_caller(caller, *source), now));
@@ -310,15 +331,15 @@ impl InstructionIntake {
         existing: Vec<Option<u64>>,
     ) -> Result<Admission, EngineError> {
         if let Some(number) = existing.into_iter().flatten().next() {
-            return check_resubmission(&self.state.get_instruction(number).await?, &draft.entry)
+            return check_resubmission(&self.shared_book.get_instruction(number).await?, &draft.instruction)
                 .map(Admission::Resubmission);
         }
-        self.parser.derive_fields_and_validate(caller, &mut draft.entry, self.dependencies.calendar.today())?;
-        let is_other = |offer: &&SettlementRecord| offer.terms != Some(draft.entry.terms().id());
+        self.parser.derive_fields_and_validate(caller, &mut draft.instruction, self.dependencies.calendar.today())?;
+        let is_other = |offer: &&SettlementRecord| offer.terms_id != Some(draft.instruction.terms().id());
         match draft.prior_settlement.as_ref().or(draft.prior_offer.as_ref().filter(is_other)) {
-            Some(record) if !draft.entry.is_settled_by(record) => Err(EngineError::ReferenceTaken(format!(
+            Some(record) if !draft.instruction.is_settled_by(record) => Err(EngineError::ReferenceTaken(format!(
                 "{:?} is already used for another instruction: see transaction {}",
-                draft.entry.reference.as_str(),
+                draft.instruction.reference.as_str(),
                 record.transaction
             ))),
             Some(_) | None => Ok(Admission::New(Box::new(draft))),
@@ -332,7 +353,7 @@ fn check_resubmission(existing: &QueuedInstruction, new: &QueuedInstruction) -> 
     if existing.reference == new.reference
         && (existing.original_digest == new.original_digest || existing.details == new.details)
     {
-        return Ok(existing.number);
+        return Ok(existing.serial_number);
     }
     let advice = if existing.outcome.is_some() {
         "use a new reference"

@@ -14,7 +14,7 @@ use ledger::{AssetType, Leg, Party, Quantity, SettlementReference};
 use crate::model::calendar::SettlementDate;
 
 /// The ISO 4217 currency codes. Desks must agree on which leg is the cash, so this list never changes.
-const CURRENCIES: &str = "AED AFN ALL AMD ANG AOA ARS AUD AWG AZN BAM BBD BDT BGN BHD BIF BMD BND BOB BRL BSD BTN BWP BYN BZD CAD \
+const ISO_CURRENCY_CODES: &str = "AED AFN ALL AMD ANG AOA ARS AUD AWG AZN BAM BBD BDT BGN BHD BIF BMD BND BOB BRL BSD BTN BWP BYN BZD CAD \
     CDF CHF CLP CNH CNY COP CRC CUP CVE CZK DJF DKK DOP DZD EGP ERN ETB EUR FJD FKP GBP GEL GHS GIP GMD GNF GTQ GYD HKD HNL HTG HUF \
     IDR ILS INR IQD IRR ISK JMD JOD JPY KES KGS KHR KMF KPW KRW KWD KYD KZT LAK LBP LKR LRD LSL LYD MAD MDL MGA MKD MMK MNT MOP MRU \
     MUR MVR MWK MXN MYR MZN NAD NGN NIO NOK NPR NZD OMR PAB PEN PGK PHP PKR PLN PYG QAR RON RSD RUB RWF SAR SBD SCR SDG SEK SGD SHP \
@@ -28,13 +28,13 @@ const NEAR_MATCHES_MAX: usize = 3;
 
 /// Sorts a trade's legs into security and cash. The cash leg is the leg whose asset is a currency. If both or neither
 /// are currencies, it is the leg whose symbol sorts last.
-pub(super) fn security_and_cash(mut legs: [Leg; 2]) -> [Leg; 2] {
+pub(super) fn sort_security_before_cash(mut legs: [Leg; 2]) -> [Leg; 2] {
     legs.sort_by_cached_key(|leg| (is_currency(&leg.asset), leg.asset.symbol, leg.asset.issuer, leg.payer));
     legs
 }
 
 pub(super) fn is_currency(asset: &ledger::AssetType) -> bool {
-    asset.symbol.as_str().len() == 3 && CURRENCIES.contains(asset.symbol.as_str())
+    asset.symbol.as_str().len() == 3 && ISO_CURRENCY_CODES.contains(asset.symbol.as_str())
 }
 
 /// Hashes a normalised reference for matching. The hash is short enough to be included in an offer.
@@ -144,7 +144,7 @@ fn both_set_and_differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct UnmatchedSides {
     sides: BTreeMap<SideId, TradeSide>,
-    buckets: BTreeMap<ExactMatchKey, BTreeMap<InexactMatchKey, BTreeSet<SideId>>>,
+    by_match_key: BTreeMap<ExactMatchKey, BTreeMap<InexactMatchKey, BTreeSet<SideId>>>,
     by_reference_hash: BTreeSet<(PartyPair, u64, SideId)>,
     by_party_pair: BTreeSet<(PartyPair, SideId)>,
 }
@@ -165,7 +165,12 @@ impl UnmatchedSides {
             self.remove(found);
             return Some(found);
         }
-        self.buckets.entry(side.exact_match_key()).or_default().entry(side.inexact_match_key()).or_default().insert(id);
+        self.by_match_key
+            .entry(side.exact_match_key())
+            .or_default()
+            .entry(side.inexact_match_key())
+            .or_default()
+            .insert(id);
         self.by_reference_hash.extend(side.reference_hashes().map(|hash| (side.party_pair(), hash, id)));
         self.by_party_pair.insert((side.party_pair(), id));
         self.sides.insert(id, side);
@@ -176,14 +181,14 @@ impl UnmatchedSides {
         let Some(side) = self.sides.remove(&id) else { return };
         side.reference_hashes().for_each(|hash| _ = self.by_reference_hash.remove(&(side.party_pair(), hash, id)));
         self.by_party_pair.remove(&(side.party_pair(), id));
-        let variants = self.buckets.entry(side.exact_match_key()).or_default();
+        let variants = self.by_match_key.entry(side.exact_match_key()).or_default();
         let equal = variants.entry(side.inexact_match_key()).or_default();
         equal.remove(&id);
         if equal.is_empty() {
             variants.remove(&side.inexact_match_key());
         }
         if variants.is_empty() {
-            self.buckets.remove(&side.exact_match_key());
+            self.by_match_key.remove(&side.exact_match_key());
         }
     }
 
@@ -221,7 +226,7 @@ impl UnmatchedSides {
             side.cash.asset,
         );
         let compatible_buckets =
-            self.buckets.get(&bucket)?.iter().filter(|((cash, tolerance, date, has_common), _)| {
+            self.by_match_key.get(&bucket)?.iter().filter(|((cash, tolerance, date, has_common), _)| {
                 side.is_within_tolerance(*cash, *tolerance)
                     && !both_set_and_differ(side.date, *date)
                     && !(*has_common && side.common_reference_hash.is_some())

@@ -21,12 +21,12 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use weights::UnitValue;
 
 use super::attempt::AttemptExecutor;
-use super::book::{Attempt, InstructionBook};
+use super::book::{InstructionBook, SettlementAttempt};
 use super::candidates::{NettingCandidate, NettingInput};
 use super::dependencies::InstructionDependencies;
 use super::netting_state::NETTING_TRADES_MAX;
 use super::state::SharedInstructionBook;
-use crate::base::error::{EngineError, outcome_unknown};
+use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::settle::settler::NettingFailure;
 
 use choice::NettingRules;
@@ -48,7 +48,7 @@ const EMPTY_RUN_PAUSE_FACTOR: u32 = 3;
 #[derive(Debug)]
 pub(super) struct NettingTask {
     pub(super) dependencies: Arc<InstructionDependencies>,
-    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) shared_book: Arc<SharedInstructionBook>,
     pub(super) executor: Arc<AttemptExecutor>,
 }
 
@@ -58,16 +58,16 @@ impl NettingTask {
         loop {
             self.wait_until_netting_is_due(next_run_at).await;
             if was_stale {
-                self.state.with_book(|book| book.queues.pause_gross_settlement());
+                self.shared_book.with_book(|book| book.queues.pause_gross_settlement());
             }
             let started_at = Instant::now();
-            self.state.netting.is_solver_running.store(true, Ordering::Relaxed);
+            self.shared_book.netting.is_solver_running.store(true, Ordering::Relaxed);
             let (is_gross_paused, sets) = self.choose_netting_sets().await;
-            let attempts: Vec<Option<Attempt>> = self.state.with_book(|book| {
+            let attempts: Vec<Option<SettlementAttempt>> = self.shared_book.with_book(|book| {
                 // Resume gross settlement only if it was paused before this netting run began. A later pause must stay
                 // in effect, because it is for settlements that this run has not examined.
                 if is_gross_paused {
-                    if sets.is_empty() && book.queues.funded_at().is_some() {
+                    if sets.is_empty() && book.queues.funds_last_received_at().is_some() {
                         book.queues
                             .ignore_funding_until(Instant::now() + started_at.elapsed() * EMPTY_RUN_PAUSE_FACTOR);
                     }
@@ -75,7 +75,7 @@ impl NettingTask {
                 }
                 sets.iter().map(|set| book.begin_netting(set)).collect()
             });
-            self.state.netting.is_solver_running.store(false, Ordering::Relaxed);
+            self.shared_book.netting.is_solver_running.store(false, Ordering::Relaxed);
             was_stale = attempts.iter().any(Option::is_none);
             next_run_at =
                 Instant::now() + started_at.elapsed() * if sets.is_empty() { EMPTY_RUN_PAUSE_FACTOR } else { 0 };
@@ -90,15 +90,16 @@ impl NettingTask {
     async fn wait_until_netting_is_due(&self, next_run_at: Instant) {
         let mut due_at = None;
         loop {
-            let (now, backoff_until) = (Instant::now(), self.state.netting.backoff().map(|backoff| backoff.retry_at));
-            let (may_net, is_gross_paused) = self.state.with_book(|book| {
+            let (now, backoff_until) =
+                (Instant::now(), self.shared_book.netting.backoff().map(|backoff| backoff.retry_at));
+            let (may_net, is_gross_paused) = self.shared_book.with_book(|book| {
                 if backoff_until > Some(now) {
                     book.queues.resume_gross_settlement();
                 }
-                (book.queues.has_netting_work(), book.queues.is_gross_paused())
+                (book.queues.has_netting_work(), book.queues.is_gross_settlement_paused())
             });
             if !may_net {
-                self.state.netting.work_available.notified().await;
+                self.shared_book.netting.work_available_signal.notified().await;
                 continue;
             }
             let due_at = *due_at.get_or_insert(next_run_at.max(now + DEBOUNCE_DELAY));
@@ -106,23 +107,26 @@ impl NettingTask {
             if is_gross_paused || now >= due_at {
                 return;
             }
-            drop(timeout_at(due_at, self.state.netting.gross_paused.notified()).await);
+            drop(timeout_at(due_at, self.shared_book.netting.gross_settlement_pause_signal.notified()).await);
         }
     }
 
     /// Chooses the sets of settlements to net. Also returns whether gross settlement was paused for this run.
     async fn choose_netting_sets(&self) -> (bool, Vec<Vec<NettingCandidate>>) {
         let funds_are_read = async {
-            while self.state.with_book(|book| book.queues.is_gross_paused() && !self.are_funds_known(book)) {
+            while self
+                .shared_book
+                .with_book(|book| book.queues.is_gross_settlement_paused() && !self.are_funds_known(book))
+            {
                 sleep(FUNDS_POLL_INTERVAL).await;
             }
         };
         drop(timeout(BALANCE_READ_TIMEOUT, funds_are_read).await);
         let can_reserve = |leg: &Leg| self.dependencies.settler.can_swap([leg.asset; 2]);
-        let window = self.state.with_book(|book| book.collect_netting_input(can_reserve));
+        let window = self.shared_book.with_book(|book| book.collect_netting_input(can_reserve));
         let Ok(units) = self.unit_values(&window).await else {
-            self.state.with_book(|book| book.queues.mark_for_netting(window.candidates.iter().map(|it| it.rank)));
-            return (window.is_gross_paused, Vec::new());
+            self.shared_book.with_book(|book| book.queues.mark_for_netting(window.candidates.iter().map(|it| it.rank)));
+            return (window.is_gross_settlement_paused, Vec::new());
         };
         let rules = NettingRules {
             unit_values: units,
@@ -131,11 +135,11 @@ impl NettingTask {
                 .client
                 .separates_counterparties()
                 .then(|| self.dependencies.settlement_gate.rules().netting_groups.clone()),
-            trades_max: self.state.netting.backoff().map_or(NETTING_TRADES_MAX, |backoff| backoff.trades_max),
+            trades_max: self.shared_book.netting.backoff().map_or(NETTING_TRADES_MAX, |backoff| backoff.trades_max),
             deadline: Instant::now() + SOLVER_TIMEOUT,
         };
         (
-            window.is_gross_paused,
+            window.is_gross_settlement_paused,
             self.dependencies.disk.run(move || choice::choose_netting_sets(&window, &rules)).await.unwrap_or_default(),
         )
     }
@@ -144,12 +148,17 @@ impl NettingTask {
         let quiet =
             FUNDING_QUIET_PERIODS[usize::from(book.attempts_in_flight > 0 || self.dependencies.settler.is_busy())];
         book.queues.has_balances_for_new_settlements()
-            && book.queues.funded_at().is_none_or(|last| last.elapsed() >= quiet && book.queues.funds.is_up_to_date())
+            && book
+                .queues
+                .funds_last_received_at()
+                .is_none_or(|last| last.elapsed() >= quiet && book.queues.funds.is_up_to_date())
     }
 
     async fn unit_values(&self, netting_input: &NettingInput) -> Result<BTreeMap<AssetType, UnitValue>, Problem> {
-        let reservation_holders =
-            netting_input.accounts.values().filter_map(|account| Some(&account.reservation.as_ref()?.0));
+        let reservation_holders = netting_input
+            .accounts
+            .values()
+            .filter_map(|account| Some(&account.reservation_holder_and_remainder.as_ref()?.0));
         let assets: BTreeSet<AssetType> = netting_input
             .candidates
             .iter()
@@ -162,23 +171,26 @@ impl NettingTask {
             let decimals = self.dependencies.assets.description(&asset).await?.map_or(0, |it| it.decimals);
             units.insert(
                 asset,
-                UnitValue { decimals, rate: rules.netting_rates.get(&asset).and_then(|it| it.parse().ok()) },
+                UnitValue {
+                    decimals,
+                    value_per_whole_unit: rules.netting_rates.get(&asset).and_then(|it| it.parse().ok()),
+                },
             );
         }
         Ok(units)
     }
 
-    async fn run_netting_attempt(self: Arc<Self>, attempt: Attempt, set: Vec<NettingCandidate>) {
+    async fn run_netting_attempt(self: Arc<Self>, attempt: SettlementAttempt, set: Vec<NettingCandidate>) {
         let trades = set.iter().filter_map(|candidate| candidate.trade.clone()).collect();
         if let Err(error) = self.executor.confirm_submittable(&attempt).await {
             return Box::pin(self.executor.finish_attempt(attempt, Err(error))).await;
         }
         let result = Box::pin(self.dependencies.settler.net_queued_trades(trades)).await;
         match &result {
-            Ok(_) => *self.state.netting.backoff() = None,
+            Ok(_) => *self.shared_book.netting.backoff() = None,
             Err(failure) => {
                 tracing::warn!(trades = set.len(), error = %failure.error, "a netting transaction failed");
-                self.state.netting.record_failure(set.len(), failure);
+                self.shared_book.netting.record_failure(set.len(), failure);
             }
         }
         let result = result.map_err(|failure| self.handle_netting_failure(&set, failure));
@@ -193,7 +205,7 @@ impl NettingTask {
         NettingFailure { trade_index: trade, error }: NettingFailure,
     ) -> EngineError {
         if error.is_outcome_unknown() {
-            return outcome_unknown("the netting transaction has no outcome yet").into();
+            return outcome_unknown_error("the netting transaction has no outcome yet").into();
         }
         // Do not suspend an instruction whose reference is already used, because reconciliation with the journal
         // handles that case.
@@ -201,8 +213,8 @@ impl NettingTask {
             || matches!(&error, EngineError::Rejected(it) if matches!(**it, Rejection::NoteRepeated { .. }));
         if let Some(cause) = trade.and_then(|index| set.get(index)).filter(|_| !is_used) {
             let reason = format!("the settlement attempt failed with {} {}", error.code(), error.name());
-            self.state.with_book(|book| {
-                book.settlement_group(cause.rank.1).into_iter().for_each(|it| book.suspend(it, &reason))
+            self.shared_book.with_book(|book| {
+                book.instructions_settling_together(cause.rank.1).into_iter().for_each(|it| book.suspend(it, &reason))
             });
         }
         EngineError::InsufficientFunds("the netting transaction failed".to_owned())

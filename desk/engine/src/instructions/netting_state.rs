@@ -24,9 +24,9 @@ pub(super) const NETTING_TRADES_MAX: usize = Limits::V1.terms_max;
 #[derive(Debug, Default)]
 pub(super) struct NettingState {
     /// Notified when the queues have work for the netting task.
-    pub(super) work_available: Notify,
+    pub(super) work_available_signal: Notify,
     /// Notified when gross settlement is paused for netting.
-    pub(super) gross_paused: Notify,
+    pub(super) gross_settlement_pause_signal: Notify,
     backoff: Mutex<Option<Backoff>>,
     /// Whether the netting task is currently choosing which settlements to net.
     pub(super) is_solver_running: AtomicBool,
@@ -44,10 +44,10 @@ pub(super) struct Backoff {
 impl NettingState {
     pub(super) fn wake_if_needed(&self, queues: &FundingQueues) {
         if queues.has_netting_work() {
-            self.work_available.notify_one();
+            self.work_available_signal.notify_one();
         }
-        if queues.is_gross_paused() {
-            self.gross_paused.notify_one();
+        if queues.is_gross_settlement_paused() {
+            self.gross_settlement_pause_signal.notify_one();
         }
     }
 
@@ -65,7 +65,7 @@ impl NettingState {
         let pause = backoff.map_or(INITIAL_BACKOFF, |previous| (previous.pause * 2).min(BACKOFF_MAX));
         let is_too_large = trade.is_none()
             && !error.is_conflict()
-            && matches!(error, EngineError::NotSent(_) | EngineError::Rejected(_));
+            && matches!(error, EngineError::TransactionNotSent(_) | EngineError::Rejected(_));
         let previous = backoff.map_or(NETTING_TRADES_MAX, |previous| previous.trades_max);
         let trades_max = if is_too_large { (trades * 3 / 4).max(2) } else { previous };
         *backoff = Some(Backoff { pause, retry_at: Instant::now() + pause, trades_max });

@@ -2,7 +2,7 @@
 
 use ledger::{Allocation, Leg, LogTime, Origin, Party, Quantity, SettlementReference, Terms};
 
-use super::matching::{TradeSide, reference_hash, security_and_cash};
+use super::matching::{TradeSide, reference_hash, sort_security_before_cash};
 use crate::model::record::{OfferReference, SettlementRecord};
 
 /// An open proposal in which one side of a trade has locked its leg: the offer of a queued trade, or a plain proposal.
@@ -17,7 +17,7 @@ pub(super) struct Offer {
 
 impl Offer {
     pub(super) fn from_record(record: &SettlementRecord, now: LogTime) -> Option<Self> {
-        let [security, cash] = security_and_cash(record.legs.as_slice().try_into().ok()?);
+        let [security, cash] = sort_security_before_cash(record.legs.as_slice().try_into().ok()?);
         let locked_for = |leg: Leg| {
             let is_locked_by_payer = |locked_allocation: &Allocation| {
                 [locked_allocation.payer, locked_allocation.return_to] == [leg.payer; 2]

@@ -20,7 +20,7 @@ use super::entry::QueuedInstruction;
 use super::reconcile::Reconciler;
 use super::state::{RETRY_PAUSE, SharedInstructionBook};
 use crate::base::error::EngineError;
-use crate::model::control::{ControlChain, ControlReplica, ControlState};
+use crate::model::control::{ControlChain, LocalControlState, SettlementControlState};
 use crate::settle::control_log::MarkerContent;
 use crate::settle::gate::Cancellation;
 
@@ -49,10 +49,10 @@ type NewMarker = (Party, u64, MarkerContent);
 #[derive(Debug)]
 pub(super) struct ControlPublisher {
     pub(super) dependencies: Arc<InstructionDependencies>,
-    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) shared_book: Arc<SharedInstructionBook>,
     pub(super) reconciler: Arc<Reconciler>,
     /// Notifies waiting requests whenever a change is confirmed to be on the ledger.
-    pub(super) progress: watch::Sender<()>,
+    pub(super) change_published_signal: watch::Sender<()>,
 }
 
 impl ControlPublisher {
@@ -60,11 +60,11 @@ impl ControlPublisher {
         let mut key_changes = self.dependencies.names.watch_key_changes();
         loop {
             // Skip the instructions of parties whose keys the desk does not have. Their changes stay pending.
-            let entries: Vec<QueuedInstruction> = self.state.with_book(|book| {
+            let entries: Vec<QueuedInstruction> = self.shared_book.with_book(|book| {
                 let pending = book
-                    .pending_publications
+                    .instructions_awaiting_publication
                     .iter()
-                    .filter_map(|number| Some(&book.open_instructions.get(number)?.entry));
+                    .filter_map(|number| Some(&book.open_instructions.get(number)?.instruction));
                 pending
                     .filter(|it| it.details.signers().iter().all(|party| self.dependencies.names.can_act_for(party)))
                     .take(PUBLISH_BATCH_MAX)
@@ -85,7 +85,7 @@ impl ControlPublisher {
                 tokio::select! {
                     // Both branches are cancel-safe.
                     biased;
-                    () = self.state.publisher_wakeup.notified() => {}
+                    () = self.shared_book.publisher_wakeup.notified() => {}
                     _changed = key_changes.changed() => {}
                 }
                 continue;
@@ -105,8 +105,8 @@ impl ControlPublisher {
 
     /// Waits until the holds and cancellations of these references apply at all desks. Returns `false` on timeout.
     pub(super) async fn wait_until_published(&self, references: &[NoteId]) -> bool {
-        let (mut progress, deadline) = (self.progress.subscribe(), Instant::now() + PUBLISH_TIMEOUT);
-        let is_unpublished = || self.state.with_book(|book| book.has_unpublished_controls(references));
+        let (mut progress, deadline) = (self.change_published_signal.subscribe(), Instant::now() + PUBLISH_TIMEOUT);
+        let is_unpublished = || self.shared_book.with_book(|book| book.has_unpublished_controls(references));
         while is_unpublished() && self.dependencies.follower.outage_reason().is_none() && Instant::now() < deadline {
             if timeout(PROGRESS_TIMEOUT, progress.changed()).await.is_err() {
                 break;
@@ -138,10 +138,13 @@ impl ControlPublisher {
             .filter(|(_, new)| new.as_ref().is_ok_and(Vec::is_empty));
         // Mark the confirmed cancellations as published. The write also makes the pending changes durable before they
         // are sent.
-        self.state.store.mark_cancellations_published(published_cancellations.map(|(it, _)| it).collect()).await?;
+        self.shared_book
+            .store
+            .mark_cancellations_published(published_cancellations.map(|(it, _)| it).collect())
+            .await?;
         found.extend(cancellation_markers);
         if found.iter().flatten().any(Vec::is_empty) {
-            self.progress.send_replace(());
+            self.change_published_signal.send_replace(());
         }
 
         // Keep one new record per reference. Cancellations come last in `found`, so they replace any other change to
@@ -164,22 +167,25 @@ impl ControlPublisher {
 
     async fn pending_markers(&self, entry: &QueuedInstruction) -> Result<Vec<NewMarker>, Problem> {
         let chains = self.reconciler.read_control_chains(entry).await?;
-        Ok(self.state.with_book(|book| {
-            book.merge_controls(entry.number, &chains);
-            let replicas =
-                book.open_instructions.get(&entry.number).into_iter().flat_map(|open| &open.entry.controls.replicas);
+        Ok(self.shared_book.with_book(|book| {
+            book.merge_controls(entry.serial_number, &chains);
+            let replicas = book
+                .open_instructions
+                .get(&entry.serial_number)
+                .into_iter()
+                .flat_map(|open| &open.instruction.controls.local_states);
             let subjects = entry.details.signers().into_iter().zip(entry.reference_ids()).zip(&chains);
-            let marker = |(replica, ((party, subject), chain)): (&ControlReplica, (_, &ControlChain))| {
-                let revision = replica.revision().filter(|_| replica.is_pending)?;
+            let marker = |(replica, ((party, subject), chain)): (&LocalControlState, (_, &ControlChain))| {
+                let revision = replica.revision().filter(|_| replica.has_unpublished_revision)?;
                 Some((
                     party,
                     chain.next_sequence_number,
-                    MarkerContent::next_in_chain(chain, subject, revision, replica.control.clone()),
+                    MarkerContent::next_in_chain(chain, subject, revision, replica.control_state.clone()),
                 ))
             };
             let markers: Vec<NewMarker> = replicas.zip(subjects).filter_map(marker).collect();
             if markers.is_empty() {
-                book.pending_publications.remove(&entry.number);
+                book.instructions_awaiting_publication.remove(&entry.serial_number);
             }
             markers
         }))
@@ -188,8 +194,9 @@ impl ControlPublisher {
     async fn cancellation_marker(&self, cancellation: &Cancellation) -> Result<Vec<NewMarker>, Problem> {
         let (party, subject) = (cancellation.party, cancellation.reference_id());
         let chain = self.dependencies.control_log.read_control_chain(party, subject).await?;
-        let is_recorded =
-            cancellation.revision.map_or(chain.control.cancelled_by.is_some(), |own| chain.revisions.contains(&own));
+        let is_recorded = cancellation
+            .revision
+            .map_or(chain.control_state.cancelled_by.is_some(), |own| chain.revision_ids.contains(&own));
         if is_recorded || is_injected(InjectedBug::HoldOrCancelNotPublished) {
             // Remove the pending cancellation unless a later request has replaced it, because that request must still
             // be published.
@@ -201,13 +208,13 @@ impl ControlPublisher {
             }
             return Ok(Vec::new());
         }
-        let cancelled_by = chain.control.cancelled_by.clone().or_else(|| Some(cancellation.cancelled_by.clone()));
+        let cancelled_by = chain.control_state.cancelled_by.clone().or_else(|| Some(cancellation.cancelled_by.clone()));
         let revision = cancellation.revision.unwrap_or_else(|| self.dependencies.client.nonce());
         let content = MarkerContent::next_in_chain(
             &chain,
             subject,
             revision,
-            ControlState { cancelled_by, ..ControlState::default() },
+            SettlementControlState { cancelled_by, ..SettlementControlState::default() },
         );
         Ok(vec![(party, chain.next_sequence_number, content)])
     }

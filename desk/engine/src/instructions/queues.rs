@@ -19,7 +19,7 @@ use std::time::Duration;
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{AssetType, Party};
 
-use super::funds::{Account, Amounts, FundingNeed, FundsTracker};
+use super::funds::{Account, AmountsByAsset, FundingNeed, FundsTracker};
 
 use netting::NettingTriggers;
 
@@ -41,27 +41,27 @@ struct WaitingSettlement {
     funding_needs: Vec<FundingNeed>,
     /// The number of balance reads that had started when the settlement was enqueued. See
     /// [`FundsTracker::started_read_count`].
-    read_count_at_enqueue: u64,
+    balance_read_count_at_enqueue: u64,
 }
 
 #[derive(Debug, Default)]
 struct AccountQueue {
-    by_rank: BTreeSet<QueueRank>,
-    by_quantity: BTreeSet<(i128, QueueRank)>,
+    settlements_by_rank: BTreeSet<QueueRank>,
+    settlements_by_quantity: BTreeSet<(i128, QueueRank)>,
     /// The settlement for which incoming funds are reserved, and the amount that later settlements may still use.
-    reservation: Option<(QueueRank, i128)>,
+    reservation_holder_and_remainder: Option<(QueueRank, i128)>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct FundingQueues {
     pub(super) funds: FundsTracker,
     waiting_settlements: BTreeMap<QueueRank, WaitingSettlement>,
-    queues: BTreeMap<Party, BTreeMap<AssetType, AccountQueue>>,
-    earmarks: BTreeMap<Account, BTreeMap<QueueRank, i128>>,
+    queues_by_party_and_asset: BTreeMap<Party, BTreeMap<AssetType, AccountQueue>>,
+    earmarked_amounts_by_account: BTreeMap<Account, BTreeMap<QueueRank, i128>>,
     /// The accounts in which a settlement may have become payable.
     changed_accounts: BTreeSet<Account>,
     /// The waiting settlements whose funds have not been read since they were enqueued.
-    awaiting_balance_read: BTreeSet<QueueRank>,
+    settlements_awaiting_balance_read: BTreeSet<QueueRank>,
     /// The settlements that need no funds.
     settlements_without_debits: BTreeSet<QueueRank>,
     has_new_balances: bool,
@@ -81,7 +81,7 @@ pub(super) struct Shortfall {
 /// The result of one scheduling step: the settlements to attempt now, and the settlements found to have insufficient
 /// funds.
 #[derive(Debug, Default)]
-pub(super) struct QueuePlan {
+pub(super) struct SettlementAttemptPlan {
     /// The settlements to attempt. They have left the queues, and their funds are reserved.
     pub(super) funded_settlements: Vec<(QueueRank, Vec<FundingNeed>)>,
     /// The settlements that were newly found to have insufficient funds.
@@ -98,16 +98,16 @@ impl FundingQueues {
         if needs.is_empty() {
             self.settlements_without_debits.insert(rank);
         }
-        self.awaiting_balance_read.insert(rank);
+        self.settlements_awaiting_balance_read.insert(rank);
         self.netting_triggers.enqueued_count += 1;
         self.waiting_settlements.insert(
             rank,
-            WaitingSettlement { funding_needs: needs, read_count_at_enqueue: self.funds.started_read_count() },
+            WaitingSettlement { funding_needs: needs, balance_read_count_at_enqueue: self.funds.started_read_count() },
         );
     }
 
     pub(super) fn remove(&mut self, rank: QueueRank) {
-        self.awaiting_balance_read.remove(&rank);
+        self.settlements_awaiting_balance_read.remove(&rank);
         self.settlements_without_debits.remove(&rank);
         self.netting_triggers.unfunded_settlements.remove(&(rank.1, rank));
         for need in self.waiting_settlements.remove(&rank).map(|waiting| waiting.funding_needs).unwrap_or_default() {
@@ -123,7 +123,7 @@ impl FundingQueues {
     }
 
     pub(super) fn is_unfunded(&self, rank: QueueRank) -> bool {
-        self.waiting_settlements.contains_key(&rank) && !self.awaiting_balance_read.contains(&rank)
+        self.waiting_settlements.contains_key(&rank) && !self.settlements_awaiting_balance_read.contains(&rank)
     }
 
     pub(super) fn shortfalls(&self, rank: QueueRank) -> Vec<Shortfall> {
@@ -131,7 +131,7 @@ impl FundingQueues {
             self.funding_needs(rank).unwrap_or_default().iter().filter(|need| !self.can_pay(rank, need));
         let shortfall = |need: &FundingNeed| {
             let free = self.funds.free_balance(&need.account).unwrap_or_default();
-            let first_rank = self.queue(&need.account).and_then(|queue| queue.by_rank.first().copied());
+            let first_rank = self.queue(&need.account).and_then(|queue| queue.settlements_by_rank.first().copied());
             let first_rank = first_rank.into_iter().chain(self.first_earmark(&need.account)).min();
             Shortfall {
                 funding_need: *need,
@@ -142,12 +142,13 @@ impl FundingQueues {
         unfunded_needs.map(shortfall).collect()
     }
 
-    /// Records the result of a balance read, as [`FundsTracker::end_read`] does, and marks the party's queues as
-    /// changed.
-    pub(super) fn end_read(&mut self, party: Party, read: Option<Amounts>, duration: Duration) {
-        let accounts = self.queues.get(&party).into_iter().flatten().map(|(asset, _)| (party, *asset));
+    /// Records the result of a balance read, as [`FundsTracker::finish_balance_read`] does, and marks the party's
+    /// queues as changed.
+    pub(super) fn finish_balance_read(&mut self, party: Party, read: Option<AmountsByAsset>, duration: Duration) {
+        let accounts =
+            self.queues_by_party_and_asset.get(&party).into_iter().flatten().map(|(asset, _)| (party, *asset));
         let before: Vec<_> = accounts.map(|account| (account, self.funds.free_balance(&account))).collect();
-        self.funds.end_read(party, read, duration);
+        self.funds.finish_balance_read(party, read, duration);
         for (account, free) in before {
             self.changed_accounts.insert(account);
             self.netting_triggers.funded_accounts.extend((self.funds.free_balance(&account) > free).then_some(account));
@@ -158,12 +159,12 @@ impl FundingQueues {
     pub(super) fn has_changed(&self) -> bool {
         let has_changes = self.has_new_balances || !self.changed_accounts.is_empty();
         !self.settlements_without_debits.is_empty()
-            || if self.is_gross_paused() { self.netting_triggers.has_changes() } else { has_changes }
+            || if self.is_gross_settlement_paused() { self.netting_triggers.has_changes() } else { has_changes }
     }
 
     /// Dequeues at most `capacity` settlements that have sufficient funds, in order of priority and then age.
-    pub(super) fn plan_attempts(&mut self, capacity: usize) -> QueuePlan {
-        let mut plan = QueuePlan::default();
+    pub(super) fn plan_attempts(&mut self, capacity: usize) -> SettlementAttemptPlan {
+        let mut plan = SettlementAttemptPlan::default();
         for rank in self.settlements_without_debits.iter().take(capacity).copied().collect::<Vec<_>>() {
             plan.funded_settlements.push((rank, self.dequeue_and_reserve(rank)));
         }
@@ -172,7 +173,8 @@ impl FundingQueues {
         }
         // Start with the first settlement in each changed queue. The flag in each tuple is true if the settlement is
         // overtaking an unfunded settlement.
-        let queue_front = |account: &Account| Some((*self.queue(account)?.by_rank.first()?, *account, false));
+        let queue_front =
+            |account: &Account| Some((*self.queue(account)?.settlements_by_rank.first()?, *account, false));
         let mut next: BTreeSet<(QueueRank, Account, bool)> =
             self.changed_accounts.iter().filter_map(queue_front).collect();
         self.changed_accounts.clear();
@@ -192,18 +194,24 @@ impl FundingQueues {
                 unfunded.iter().for_each(|need| self.wait_in_queue(rank, need));
             }
             let Some(queue) = self.queue(&account).filter(|_| !is_overtaking) else { continue };
-            if queue.by_rank.contains(&rank) {
-                let small = queue.by_quantity.range(..=(self.usable_funds(&account, LAST_RANK), LAST_RANK));
+            if queue.settlements_by_rank.contains(&rank) {
+                let small = queue.settlements_by_quantity.range(..=(self.usable_funds(&account, LAST_RANK), LAST_RANK));
                 next.extend(small.take(OVERTAKING_SETTLEMENTS_MAX).map(|(_, rank)| (*rank, account, true)));
             } else {
-                next.extend(queue.by_rank.range((Excluded(rank), Unbounded)).next().map(|it| (*it, account, false)));
+                next.extend(
+                    queue.settlements_by_rank.range((Excluded(rank), Unbounded)).next().map(|it| (*it, account, false)),
+                );
             }
         }
         self.changed_accounts.extend(next.into_iter().map(|(_, account, _)| account));
         if plan.funded_settlements.len() < capacity && std::mem::take(&mut self.has_new_balances) {
-            plan.unfunded_settlements =
-                self.awaiting_balance_read.iter().copied().filter(|rank| self.has_fresh_balances(*rank)).collect();
-            plan.unfunded_settlements.iter().for_each(|rank| _ = self.awaiting_balance_read.remove(rank));
+            plan.unfunded_settlements = self
+                .settlements_awaiting_balance_read
+                .iter()
+                .copied()
+                .filter(|rank| self.has_fresh_balances(*rank))
+                .collect();
+            plan.unfunded_settlements.iter().for_each(|rank| _ = self.settlements_awaiting_balance_read.remove(rank));
             self.mark_for_netting(plan.unfunded_settlements.iter().copied());
         }
         plan
@@ -211,25 +219,27 @@ impl FundingQueues {
 
     fn has_fresh_balances(&self, rank: QueueRank) -> bool {
         let is_read = |it: &WaitingSettlement| {
-            it.funding_needs.iter().all(|need| self.funds.was_read_after(&need.account.0, it.read_count_at_enqueue))
+            it.funding_needs
+                .iter()
+                .all(|need| self.funds.was_read_after(&need.account.0, it.balance_read_count_at_enqueue))
         };
         self.waiting_settlements.get(&rank).is_some_and(is_read)
     }
 
     fn queue(&self, (party, asset): &Account) -> Option<&AccountQueue> {
-        self.queues.get(party)?.get(asset)
+        self.queues_by_party_and_asset.get(party)?.get(asset)
     }
 
     fn queue_mut(&mut self, (party, asset): &Account) -> Option<&mut AccountQueue> {
-        self.queues.get_mut(party)?.get_mut(asset)
+        self.queues_by_party_and_asset.get_mut(party)?.get_mut(asset)
     }
 
     /// Returns the funds in `account` that the settlement at queue position `rank` may use.
     pub(super) fn usable_funds(&self, account: &Account, rank: QueueRank) -> i128 {
         let free = self.unearmarked_funds(account, rank);
-        let is_ahead = |queue: &&AccountQueue| queue.by_rank.first().is_some_and(|first| *first < rank);
+        let is_ahead = |queue: &&AccountQueue| queue.settlements_by_rank.first().is_some_and(|first| *first < rank);
         match self.queue(account).filter(is_ahead).filter(|_| !is_injected(InjectedBug::LargeInstructionsStarve)) {
-            Some(queue) => queue.reservation.map_or(0, |(_, unreserved)| unreserved.min(free)),
+            Some(queue) => queue.reservation_holder_and_remainder.map_or(0, |(_, unreserved)| unreserved.min(free)),
             None => free,
         }
     }
@@ -237,22 +247,23 @@ impl FundingQueues {
     /// Returns an account's free balance, minus the amounts earmarked for settlements that are ahead of `rank` in the
     /// queue.
     fn unearmarked_funds(&self, account: &Account, rank: QueueRank) -> i128 {
-        let earlier_earmarks = self.earmarks.get(account).into_iter().flat_map(|earmarks| earmarks.range(..rank));
+        let earlier_earmarks =
+            self.earmarked_amounts_by_account.get(account).into_iter().flat_map(|earmarks| earmarks.range(..rank));
         (self.funds.free_balance(account).unwrap_or_default()
             - earlier_earmarks.map(|(_, quantity)| quantity).sum::<i128>())
         .max(0)
     }
 
     fn first_earmark(&self, account: &Account) -> Option<QueueRank> {
-        self.earmarks.get(account)?.keys().next().copied()
+        self.earmarked_amounts_by_account.get(account)?.keys().next().copied()
     }
 
     /// Sets aside the funds for one leg of a partly funded settlement, if the settlement has waited for them at the
     /// front of the account's queue.
     fn earmark(&mut self, rank: QueueRank, need: &FundingNeed) {
-        let is_first = self.queue(&need.account).is_some_and(|queue| queue.by_rank.first() == Some(&rank));
+        let is_first = self.queue(&need.account).is_some_and(|queue| queue.settlements_by_rank.first() == Some(&rank));
         if is_first && self.is_unfunded(rank) && !is_injected(InjectedBug::FundedLegNotReserved) {
-            let earmarks = self.earmarks.entry(need.account).or_default();
+            let earmarks = self.earmarked_amounts_by_account.entry(need.account).or_default();
             earmarks.insert(rank, need.quantity);
             if earmarks.len() > EARMARKS_MAX {
                 earmarks.pop_last();
@@ -261,10 +272,10 @@ impl FundingQueues {
     }
 
     fn remove_earmark(&mut self, rank: QueueRank, account: Account) {
-        let Some(earmarks) = self.earmarks.get_mut(&account) else { return };
+        let Some(earmarks) = self.earmarked_amounts_by_account.get_mut(&account) else { return };
         self.netting_triggers.funded_accounts.extend(earmarks.remove(&rank).map(|_| account));
         if earmarks.is_empty() {
-            self.earmarks.remove(&account);
+            self.earmarked_amounts_by_account.remove(&account);
         }
     }
 
@@ -277,7 +288,7 @@ impl FundingQueues {
         for need in &needs {
             self.funds.reserve(*need);
             if let Some((holder, unreserved)) =
-                self.queue_mut(&need.account).and_then(|queue| queue.reservation.as_mut())
+                self.queue_mut(&need.account).and_then(|queue| queue.reservation_holder_and_remainder.as_mut())
                 && *holder < rank
             {
                 *unreserved -= need.quantity;
@@ -292,9 +303,9 @@ impl FundingQueues {
         rank: QueueRank,
         FundingNeed { account: (party, asset), quantity }: &FundingNeed,
     ) -> &mut AccountQueue {
-        let queue = self.queues.entry(*party).or_default().entry(*asset).or_default();
-        queue.by_rank.insert(rank);
-        queue.by_quantity.insert((*quantity, rank));
+        let queue = self.queues_by_party_and_asset.entry(*party).or_default().entry(*asset).or_default();
+        queue.settlements_by_rank.insert(rank);
+        queue.settlements_by_quantity.insert((*quantity, rank));
         queue
     }
 
@@ -304,28 +315,29 @@ impl FundingQueues {
         let is_read = self
             .waiting_settlements
             .get(&rank)
-            .is_some_and(|it| self.funds.was_read_after(&need.account.0, it.read_count_at_enqueue));
+            .is_some_and(|it| self.funds.was_read_after(&need.account.0, it.balance_read_count_at_enqueue));
         let free = self.unearmarked_funds(&need.account, rank);
         let queue = self.join_queue(rank, need);
-        if is_read && queue.by_rank.first() == Some(&rank) {
-            queue.reservation = Some((rank, queue.reservation.map_or(free, |(_, unreserved)| unreserved)));
+        if is_read && queue.settlements_by_rank.first() == Some(&rank) {
+            queue.reservation_holder_and_remainder =
+                Some((rank, queue.reservation_holder_and_remainder.map_or(free, |(_, unreserved)| unreserved)));
         }
     }
 
     fn leave_queue(&mut self, rank: QueueRank, FundingNeed { account: (party, asset), quantity }: &FundingNeed) {
-        let Some(queues) = self.queues.get_mut(party) else { return };
+        let Some(queues) = self.queues_by_party_and_asset.get_mut(party) else { return };
         let Some(queue) = queues.get_mut(asset) else { return };
-        queue.by_rank.remove(&rank);
-        queue.by_quantity.remove(&(*quantity, rank));
-        if queue.reservation.take_if(|(holder, _)| *holder == rank).is_some() {
+        queue.settlements_by_rank.remove(&rank);
+        queue.settlements_by_quantity.remove(&(*quantity, rank));
+        if queue.reservation_holder_and_remainder.take_if(|(holder, _)| *holder == rank).is_some() {
             self.changed_accounts.insert((*party, *asset));
             self.netting_triggers.funded_accounts.insert((*party, *asset));
         }
-        if queue.by_rank.is_empty() {
+        if queue.settlements_by_rank.is_empty() {
             queues.remove(asset);
         }
         if queues.is_empty() {
-            self.queues.remove(party);
+            self.queues_by_party_and_asset.remove(party);
         }
     }
 }

@@ -15,7 +15,7 @@ use super::entry::{QueuedInstruction, QueuedState};
 use super::offer::has_funds_locked_by;
 use super::state::{SETTLING_TIMEOUT, SharedInstructionBook};
 use super::store::RestoreKind;
-use crate::base::error::{disk_failed, outcome_unknown};
+use crate::base::error::{outcome_unknown_error, report_storage_failure};
 use crate::model::control::{ControlChain, HoldPrivilege};
 use crate::model::marker::is_marker;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
@@ -36,11 +36,11 @@ const QUIESCENCE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 #[derive(Debug)]
 pub(super) struct Reconciler {
     pub(super) dependencies: Arc<InstructionDependencies>,
-    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) shared_book: Arc<SharedInstructionBook>,
     pub(super) restore_kind: Option<RestoreKind>,
     /// The journal position of the last event applied to the open instructions. The outer `None` means that events are
     /// not being read, and the inner `None` that the journal was empty.
-    pub(super) event_cursor: tokio::sync::Mutex<Option<Option<u64>>>,
+    pub(super) last_applied_journal_position: tokio::sync::Mutex<Option<Option<u64>>>,
     /// The journal's count of proposal imports when the open offers were last read. A higher count means that the
     /// offers must be read again.
     pub(super) last_proposal_import_count: AtomicU64,
@@ -52,10 +52,10 @@ pub(super) struct Reconciler {
 impl Reconciler {
     /// Applies the journal's new events to the open instructions.
     pub(super) async fn apply_new_events(&self) -> Result<(), Problem> {
-        let mut read = self.event_cursor.lock().await;
+        let mut read = self.last_applied_journal_position.lock().await;
         let mut after = match *read {
             Some(after) => after,
-            None => self.read_offers().await.inspect(|_| self.state.scheduler_wakeup.notify_one())?,
+            None => self.load_open_offers().await.inspect(|_| self.shared_book.scheduler_wakeup.notify_one())?,
         };
         loop {
             *read = Some(after);
@@ -67,10 +67,10 @@ impl Reconciler {
             // Apply on-ledger holds and releases first, so that a settlement after a release is not reported as
             // violating the hold.
             Box::pin(self.apply_control_markers(&page)).await?;
-            self.state.with_book(|book| {
+            self.shared_book.with_book(|book| {
                 page.iter().filter(|it| !is_marker(&it.legs)).for_each(|record| book.apply_event(record))
             });
-            after = page.last().map(|last| last.position).or(after);
+            after = page.last().map(|last| last.journal_position).or(after);
             if page.len() < EVENTS_PER_READ {
                 *read = Some(after);
                 return Ok(());
@@ -81,8 +81,13 @@ impl Reconciler {
     async fn apply_control_markers(&self, events: &[SettlementRecord]) -> Result<(), Problem> {
         for marker in events.iter().filter(|record| is_marker(&record.legs)) {
             let Some(subject) = self.dependencies.control_log.affected_reference_id(marker).await? else { continue };
-            let entry = self.state.with_book(|book| {
-                Some(book.open_instructions.get(book.numbers_by_reference_id.get(&subject)?)?.entry.clone())
+            let entry = self.shared_book.with_book(|book| {
+                Some(
+                    book.open_instructions
+                        .get(book.instruction_numbers_by_reference.get(&subject)?)?
+                        .instruction
+                        .clone(),
+                )
             });
             self.refresh_controls(entry.filter(|entry| !self.is_waiting_for_keys(entry)).as_slice()).await?;
         }
@@ -109,8 +114,8 @@ impl Reconciler {
     pub(super) async fn refresh_controls(&self, entries: &[QueuedInstruction]) -> Result<(), Problem> {
         for entry in entries {
             let chains = self.read_control_chains(entry).await?;
-            if chains.iter().any(|chain| !chain.revisions.is_empty()) {
-                self.state.with_book(|book| book.merge_controls(entry.number, &chains));
+            if chains.iter().any(|chain| !chain.revision_ids.is_empty()) {
+                self.shared_book.with_book(|book| book.merge_controls(entry.serial_number, &chains));
             }
         }
         Ok(())
@@ -139,36 +144,36 @@ impl Reconciler {
             Some(guard)
         };
         let reason = "an immediate instruction with this reference is in flight and may still settle, so nothing was queued or stopped";
-        timeout(REFERENCE_LOCK_TIMEOUT, claim).await.ok().flatten().ok_or_else(|| outcome_unknown(reason))
+        timeout(REFERENCE_LOCK_TIMEOUT, claim).await.ok().flatten().ok_or_else(|| outcome_unknown_error(reason))
     }
 
     /// Rereads offers, holds and cancellations after the journal has skipped history or a party's keys have changed.
     /// Changes made in skipped history, or while the keys were missing, do not arrive as new events.
     pub(super) async fn resynchronise(&self, have_keys_changed: bool) -> Result<(), Problem> {
         let adoptions = self.dependencies.journal.proposal_import_count();
-        self.read_offers().await?;
-        let offered_instructions: Vec<QueuedInstruction> = self.state.with_book(|book| {
+        self.load_open_offers().await?;
+        let offered_instructions: Vec<QueuedInstruction> = self.shared_book.with_book(|book| {
             // Recheck every instruction against the ledger, because the skipped history may contain holds or
             // cancellations.
-            book.pending_publications.extend(book.open_instructions.keys());
+            book.instructions_awaiting_publication.extend(book.open_instructions.keys());
             book.must_wake_publisher = true;
             book.open_instructions
                 .values()
-                .map(|open| &open.entry)
+                .map(|open| &open.instruction)
                 .filter(|entry| entry.is_offered || have_keys_changed)
                 .cloned()
                 .collect()
         });
         for entry in offered_instructions.chunks(1) {
-            match self.reconcile_entries(entry).await {
+            match self.reconcile_instructions(entry).await {
                 // Skip an instruction whose outcome was pruned, so that it does not block all other instructions.
                 Err(error) if error.kind == ProblemKind::OutcomeUnknown => {}
                 compared => _ = compared?,
             }
         }
         if have_keys_changed {
-            self.state.with_book(|book| {
-                offered_instructions.iter().for_each(|entry| _ = book.mark_stale(entry.number));
+            self.shared_book.with_book(|book| {
+                offered_instructions.iter().for_each(|entry| _ = book.mark_stale(entry.serial_number));
                 book.queues.funds.schedule_reread_of_all();
                 book.queues.mark_all_for_netting();
             });
@@ -179,17 +184,17 @@ impl Reconciler {
 
     /// Updates these instructions from their records in the journal. Returns whether any of their references is already
     /// used.
-    pub(super) async fn reconcile_entries(&self, entries: &[QueuedInstruction]) -> Result<bool, Problem> {
+    pub(super) async fn reconcile_instructions(&self, entries: &[QueuedInstruction]) -> Result<bool, Problem> {
         let mut found = Vec::new();
         for entry in entries {
-            found.push((entry.number, self.recorded_settlements(entry).await?));
+            found.push((entry.serial_number, self.find_settlement_and_last_offer(entry).await?));
         }
         for entry in entries {
             if !self.is_waiting_for_keys(entry) {
                 self.refresh_controls(std::slice::from_ref(entry)).await?;
             }
         }
-        self.state.with_book(|book| {
+        self.shared_book.with_book(|book| {
             for (number, (used, offered)) in &found {
                 used.iter().chain(offered).for_each(|record| book.apply_event(record));
                 used.iter().for_each(|record| book.apply_reference_use(*number, record));
@@ -213,8 +218,12 @@ impl Reconciler {
                 })
             })
         };
-        let outbox_transactions =
-            self.dependencies.disk.run(move || outbox.kept()).await?.map_err(|fault| disk_failed("outbox", fault))?;
+        let outbox_transactions = self
+            .dependencies
+            .disk
+            .run(move || outbox.kept())
+            .await?
+            .map_err(|fault| report_storage_failure("outbox", fault))?;
         let mut is_outcome_pruned = false;
         for sent in outbox_transactions.iter().filter(has_reference) {
             let mut outcome = self.dependencies.client.submit(sent).await;
@@ -256,11 +265,12 @@ impl Reconciler {
         while !numbers.is_empty() && Instant::now() < deadline {
             drop(timeout(SETTLING_TIMEOUT, self.apply_new_events()).await);
             let before = numbers.len();
-            let is_progressing = self.state.with_book(|book| {
+            let is_progressing = self.shared_book.with_book(|book| {
                 numbers.retain(|number| book.open_instructions.contains_key(number));
-                let is_busy = book.is_busy() || self.state.netting.is_pending(&book.queues);
-                let mut states =
-                    numbers.iter().filter_map(|number| Some(book.open_instructions.get(number)?.contribution.state));
+                let is_busy = book.is_busy() || self.shared_book.netting.is_pending(&book.queues);
+                let mut states = numbers
+                    .iter()
+                    .filter_map(|number| Some(book.open_instructions.get(number)?.totals_contribution.state));
                 states.any(|state| state == QueuedState::Settling || (is_busy && state == QueuedState::LackingFunds))
             });
             if !is_progressing {
@@ -274,7 +284,7 @@ impl Reconciler {
     }
 
     /// Returns the settlement that has used one of the instruction's references, and the instruction's last offer.
-    pub(super) async fn recorded_settlements(
+    pub(super) async fn find_settlement_and_last_offer(
         &self,
         entry: &QueuedInstruction,
     ) -> Result<(Option<SettlementRecord>, Option<SettlementRecord>), Problem> {
@@ -325,10 +335,10 @@ impl Reconciler {
     }
 
     /// Loads the journal's open offers for matching. Returns the journal position after which to read new events.
-    async fn read_offers(&self) -> Result<Option<u64>, Problem> {
-        let position = self.dependencies.journal.last_position().await?;
+    async fn load_open_offers(&self) -> Result<Option<u64>, Problem> {
+        let position = self.dependencies.journal.last_event_position().await?;
         let open = self.dependencies.journal.open_proposals().await?;
-        self.state.with_book(|book| open.iter().for_each(|record| book.apply_event(record)));
+        self.shared_book.with_book(|book| open.iter().for_each(|record| book.apply_event(record)));
         Ok(position)
     }
 }

@@ -23,14 +23,14 @@ use crate::settle::swap::swap_signers;
 const DEFAULT_RETRY_DAYS: u32 = 30;
 /// The maximum number of days by which an instruction's dates may be in the future. A later date is assumed to be a
 /// typing error.
-const DAYS_AHEAD_MAX: u32 = 3_660;
+const SETTLEMENT_DAYS_AHEAD_MAX: u32 = 3_660;
 pub(super) const DEFAULT_PRIORITY: u8 = 5;
 
 /// Parses and validates requests to queue or amend an instruction.
 #[derive(Debug)]
 pub(super) struct RequestParser {
     pub(super) dependencies: Arc<InstructionDependencies>,
-    pub(super) references: ReferenceResolver,
+    pub(super) reference_resolver: ReferenceResolver,
 }
 
 impl RequestParser {
@@ -41,16 +41,16 @@ impl RequestParser {
         request: &QueuedRequest,
         is_dry_run: bool,
     ) -> Result<(SettlementReference, InstructionDetails), EngineError> {
-        let (action, party) = (request.action, self.dependencies.names.party("party", &request.party)?);
+        let (action, party) = (request.action, self.dependencies.names.resolve_party("party", &request.party)?);
         caller.check_may_act_for(&party)?;
         self.dependencies.names.signer(&party)?;
         let counterparty = match (&request.counterparty, action) {
-            (Some(text), _) => self.dependencies.names.party("counterparty", text)?,
+            (Some(text), _) => self.dependencies.names.resolve_party("counterparty", text)?,
             (None, QueuedAction::Issue) => party,
             (None, _) => return Err(Problem::bad_request("counterparty", "is missing").into()),
         };
         let reference = self
-            .references
+            .reference_resolver
             .resolve_for_submission(party, &parse_reference_forms("reference", &request.reference)?)
             .await?;
         if action == QueuedAction::Trade && reference.as_str().len() > TRADE_REFERENCE_BYTES_MAX {
@@ -64,7 +64,7 @@ impl RequestParser {
                     "counterparty_reference",
                     counterparty_reference_input.as_ref().unwrap_or(&request.reference),
                 )?;
-                Some(self.references.resolve_for_submission(counterparty, &counterparty_reference_input).await?)
+                Some(self.reference_resolver.resolve_for_submission(counterparty, &counterparty_reference_input).await?)
             }
             (None, _) => None,
             (Some(_), _) => {
@@ -79,7 +79,7 @@ impl RequestParser {
             counterparty_reference,
             common_reference: None,
             date: None,
-            last_day: None,
+            last_settlement_date: None,
             priority: DEFAULT_PRIORITY,
             tolerance: None,
         };
@@ -105,7 +105,7 @@ impl RequestParser {
     ) -> Result<InstructionDetails, Problem> {
         let party = details.party();
         if let Some(text) = &amendment.counterparty {
-            let new_counterparty = self.dependencies.names.party("counterparty", text)?;
+            let new_counterparty = self.dependencies.names.resolve_party("counterparty", text)?;
             if details.action == QueuedAction::Swap && new_counterparty != details.counterparty() {
                 return Err(Problem::bad_request(
                     "counterparty",
@@ -142,7 +142,7 @@ impl RequestParser {
         details.tolerance = tolerance_amount.map(|(_, quantity)| quantity);
         for (field, text, date) in [
             ("settlement_date", &amendment.settlement_date, &mut details.date),
-            ("last_day", &amendment.last_day, &mut details.last_day),
+            ("last_day", &amendment.last_day, &mut details.last_settlement_date),
         ] {
             if let Some(text) = text {
                 *date = non_blank(text).map(|text| parse_field(field, text)).transpose()?;
@@ -159,7 +159,7 @@ impl RequestParser {
         [payer, receiver]: [Party; 2],
         is_dry_run: bool,
     ) -> Result<Leg, Problem> {
-        if self.dependencies.assets.refresh_asset_in_amount(Some(text)).await?.is_some() {
+        if self.dependencies.assets.find_unknown_asset_in_amount(Some(text)).await?.is_some() {
             let reason = "specifies an asset that has neither been described nor issued: check it, or ask its issuer to \
                  describe it";
             return Err(Problem::bad_request(field, reason));
@@ -173,7 +173,13 @@ impl RequestParser {
 
     fn validate_details(&self, details: &InstructionDetails) -> Result<(), Problem> {
         let InstructionDetails {
-            action, delivered_leg: deliver, received_leg: receive, date, last_day, priority, ..
+            action,
+            delivered_leg: deliver,
+            received_leg: receive,
+            date,
+            last_settlement_date: last_day,
+            priority,
+            ..
         } = *details;
         let (is_issue, has_two_legs) =
             (action == QueuedAction::Issue, matches!(action, QueuedAction::Trade | QueuedAction::Swap));
@@ -212,12 +218,10 @@ impl RequestParser {
     pub(super) fn apply_daily_threshold(&self, entry: &mut QueuedInstruction, is_dry_run: bool) {
         let rules = self.dependencies.settlement_gate.rules();
         for delivery in entry.maximum_deliveries().collect::<Vec<_>>() {
-            if self
-                .dependencies
-                .settlement_gate
-                .daily_totals
-                .reserve(&rules, Delivery { reference: delivery.reference.filter(|_| !is_dry_run), ..delivery })
-            {
+            if self.dependencies.settlement_gate.daily_totals.reserve_and_check_threshold_exceeded(
+                &rules,
+                Delivery { reference: delivery.reference.filter(|_| !is_dry_run), ..delivery },
+            ) {
                 entry.approval = ApprovalStatus::Pending;
             }
         }
@@ -232,27 +236,29 @@ impl RequestParser {
         today: SettlementDate,
     ) -> Result<(), Problem> {
         let (rules, details) = (self.dependencies.settlement_gate.rules(), &entry.details);
-        for (field, date) in [("settlement_date", details.date), ("last_day", details.last_day)] {
-            if date > Some(today.plus_days(DAYS_AHEAD_MAX)) {
+        for (field, date) in [("settlement_date", details.date), ("last_day", details.last_settlement_date)] {
+            if date > Some(today.plus_days(SETTLEMENT_DAYS_AHEAD_MAX)) {
                 return Err(Problem::bad_request(field, "is more than ten years ahead"));
             }
         }
-        if details.last_day.is_some_and(|last| last < today) {
+        if details.last_settlement_date.is_some_and(|last| last < today) {
             return Err(Problem::bad_request(
                 "last_day",
                 format!("is in the past: today is {today} in {}", rules.business_days.zone),
             ));
         }
         let first_day = rules.business_days.first_on_or_after(details.date.unwrap_or(today).max(today));
-        entry.last_day = details.last_day.unwrap_or(first_day.plus_days(DEFAULT_RETRY_DAYS));
-        if entry.last_day < first_day {
+        entry.last_settlement_date = details.last_settlement_date.unwrap_or(first_day.plus_days(DEFAULT_RETRY_DAYS));
+        if entry.last_settlement_date < first_day {
             return Err(Problem::bad_request(
                 "last_day",
                 format!("is before the first business day, {first_day}: use that date or a later one"),
             ));
         }
-        let default_tolerance =
-            rules.tolerances.get(&(details.party(), details.delivered_leg.asset)).filter(|_| details.is_purchase());
+        let default_tolerance = rules
+            .cash_matching_tolerances
+            .get(&(details.party(), details.delivered_leg.asset))
+            .filter(|_| details.is_purchase());
         entry.tolerance = details.tolerance.or(default_tolerance.copied()).unwrap_or(Quantity::ZERO);
         entry.is_counterparty_remote = !self.dependencies.names.is_own_party(&details.counterparty());
         let (signers, legs) = (details.signers(), entry.legs_with_tolerance());
@@ -261,8 +267,8 @@ impl RequestParser {
         {
             entry.approval = ApprovalStatus::Pending;
         }
-        if !entry.authors.iter().any(|author| author == caller.name()) {
-            entry.authors.push(caller.name().to_owned());
+        if !entry.author_token_names.iter().any(|author| author == caller.name()) {
+            entry.author_token_names.push(caller.name().to_owned());
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::attempt::AttemptExecutor;
 use super::dependencies::InstructionDependencies;
-use super::funds::Amounts;
+use super::funds::AmountsByAsset;
 use super::reconcile::Reconciler;
 use super::state::{RETRY_PAUSE, SharedInstructionBook};
 
@@ -33,7 +33,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Scheduler {
     pub(super) dependencies: Arc<InstructionDependencies>,
-    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) shared_book: Arc<SharedInstructionBook>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) executor: Arc<AttemptExecutor>,
 }
@@ -42,10 +42,10 @@ impl Scheduler {
     pub(super) async fn run(self: &Arc<Self>) -> ! {
         let mut key_changes_read = 0;
         loop {
-            while self.state.with_book(|book| book.open_instructions.is_empty())
-                && self.reconciler.event_cursor.lock().await.is_none()
+            while self.shared_book.with_book(|book| book.open_instructions.is_empty())
+                && self.reconciler.last_applied_journal_position.lock().await.is_none()
             {
-                self.state.scheduler_wakeup.notified().await;
+                self.shared_book.scheduler_wakeup.notified().await;
             }
             if let Err(problem) = self.schedule_until_idle(&mut key_changes_read).await {
                 tracing::warn!(%problem, "queued instructions are waiting for the journal");
@@ -55,14 +55,14 @@ impl Scheduler {
     }
 
     /// Advances the log time of an idle ledger when, by the desk's clock, an open instruction falls due or expires.
-    pub(super) async fn watch_dates(&self) -> ! {
+    pub(super) async fn advance_log_time_on_due_dates(&self) -> ! {
         loop {
             sleep(RECHECK_INTERVAL).await;
-            let Some(date) = self.state.with_book(|book| book.next_recheck_date()) else { continue };
+            let Some(date) = self.shared_book.with_book(|book| book.next_recheck_date()) else { continue };
             // Ignore errors, because the next loop iteration retries.
             drop(self.dependencies.calendar.calibrate().await);
             drop(self.dependencies.calendar.advance_to(self.dependencies.calendar.zone().start_of_day(date)).await);
-            self.state.with_book(|_book| {});
+            self.shared_book.with_book(|_book| {});
         }
     }
 
@@ -81,7 +81,7 @@ impl Scheduler {
                 *key_changes_read = key_changes;
             }
             self.reconciler.apply_new_events().await?;
-            let (attempts, reads, has_more) = self.state.with_book(|book| {
+            let (attempts, reads, has_more) = self.shared_book.with_book(|book| {
                 let funds = &mut book.queues.funds;
                 let interval =
                     RECHECK_INTERVAL.max(RECHECK_INTERVAL_PER_PARTY * saturating::to_u32(funds.party_count()));
@@ -93,7 +93,11 @@ impl Scheduler {
                     (swept_at, swept_batch) = (Instant::now(), batch);
                 }
                 last_open_at = if book.open_instructions.is_empty() { last_open_at } else { Instant::now() };
-                (book.begin_due_attempts(), book.queues.funds.begin_reads(), book.queues.funds.has_reads_to_begin())
+                (
+                    book.begin_due_attempts(),
+                    book.queues.funds.begin_balance_reads(),
+                    book.queues.funds.has_reads_to_begin(),
+                )
             });
             for (attempt, work) in attempts {
                 drop(seams::tasks::spawn(Arc::clone(&self.executor).run_attempt(attempt, work)));
@@ -108,12 +112,12 @@ impl Scheduler {
             tokio::select! {
                 // Both branches are cancel-safe.
                 biased;
-                () = self.state.scheduler_wakeup.notified() => {}
+                () = self.shared_book.scheduler_wakeup.notified() => {}
                 () = ledger_advanced => {}
             }
         }
-        let mut position = self.reconciler.event_cursor.lock().await;
-        if self.state.with_book(|book| book.open_instructions.is_empty().then(|| book.clear_offers())).is_some() {
+        let mut position = self.reconciler.last_applied_journal_position.lock().await;
+        if self.shared_book.with_book(|book| book.open_instructions.is_empty().then(|| book.clear_offers())).is_some() {
             *position = None;
         }
         Ok(())
@@ -124,11 +128,11 @@ impl Scheduler {
         let read = self.dependencies.holdings.balances(&party).await.ok().map(|held| {
             // Saturate a balance that overflows `i128`, because it covers any instruction anyway.
             let free = |free: client::Total| free.to_string().parse().unwrap_or(i128::MAX).max(0);
-            held.into_iter().map(|(asset, held)| (asset, free(held.free))).collect::<Amounts>()
+            held.into_iter().map(|(asset, held)| (asset, free(held.free))).collect::<AmountsByAsset>()
         });
         if read.is_none() {
             sleep(RETRY_PAUSE).await;
         }
-        self.state.with_book(|book| book.queues.end_read(party, read, started_at.elapsed()));
+        self.shared_book.with_book(|book| book.queues.finish_balance_read(party, read, started_at.elapsed()));
     }
 }

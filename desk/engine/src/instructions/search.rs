@@ -24,7 +24,7 @@ use crate::model::request::InstructionSelector;
 use crate::model::visibility::Visibility;
 
 /// The maximum number of stored instructions scanned for one page. The scan then stops even if it found nothing.
-const SCANNED_ENTRIES_MAX: usize = 10_000;
+const SCANNED_INSTRUCTIONS_MAX: usize = 10_000;
 const DEFAULT_PAGE_SIZE: usize = 100;
 const PAGE_SIZE_MAX: usize = 1_000;
 
@@ -32,7 +32,7 @@ const PAGE_SIZE_MAX: usize = 1_000;
 #[derive(Debug, Clone, Default, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct QueuedSearch {
+pub struct QueuedInstructionSearch {
     /// Filter by state.
     #[param(inline)]
     pub state: Option<QueuedState>,
@@ -121,7 +121,7 @@ struct InstructionFilter<'a> {
 #[derive(Debug)]
 pub(super) struct InstructionQueries {
     pub(super) dependencies: Arc<InstructionDependencies>,
-    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) shared_book: Arc<SharedInstructionBook>,
     pub(super) publisher: Arc<ControlPublisher>,
     pub(super) auditor: Arc<CancellationAuditor>,
     pub(super) renderer: Arc<InstructionRenderer>,
@@ -132,16 +132,24 @@ impl InstructionQueries {
         self.view(visibility, self.instruction_number(visibility, name).await?).await
     }
 
-    pub(super) async fn list(&self, visibility: &Visibility, search: &QueuedSearch) -> Result<QueuedPage, Problem> {
+    pub(super) async fn list(
+        &self,
+        visibility: &Visibility,
+        search: &QueuedInstructionSearch,
+    ) -> Result<QueuedPage, Problem> {
         let (filter, before) = (self.parse_filter(visibility, search)?, search.before.unwrap_or(u64::MAX));
         let limit = Some(search.limit.unwrap_or(DEFAULT_PAGE_SIZE)).filter(|limit| (1..=PAGE_SIZE_MAX).contains(limit));
         let limit = limit.ok_or_else(|| Problem::bad_request("limit", format!("must be from 1 to {PAGE_SIZE_MAX}")))?;
         let (mut numbers, mut next) = (Vec::new(), None);
         if let Some(state) = search.state.filter(|state| !state.is_final()) {
-            self.state.with_book(|book| {
-                let open = book.numbers_by_state.range((state, 0)..(state, before)).rev().map(|(_, number)| number);
+            self.shared_book.with_book(|book| {
+                let open = book
+                    .instruction_numbers_by_state
+                    .range((state, 0)..(state, before))
+                    .rev()
+                    .map(|(_, number)| number);
                 let is_match = |number: &&u64| {
-                    book.open_instructions.get(number).is_some_and(|it| self.matches_filter(&filter, &it.entry))
+                    book.open_instructions.get(number).is_some_and(|it| self.matches_filter(&filter, &it.instruction))
                 };
                 numbers.extend(open.filter(is_match).take(limit + 1));
             });
@@ -153,13 +161,13 @@ impl InstructionQueries {
                 .unwrap_or(InstructionScanFilter::All);
             let scan = if search.exception == Some(true) { InstructionScanFilter::WithViolation } else { scan };
             let (mut examined, mut before) = (0, before);
-            while numbers.len() <= limit && examined < SCANNED_ENTRIES_MAX {
-                let page = self.state.store.scan(scan, before, PAGE_SIZE_MAX).await?;
+            while numbers.len() <= limit && examined < SCANNED_INSTRUCTIONS_MAX {
+                let page = self.shared_book.store.scan(scan, before, PAGE_SIZE_MAX).await?;
                 let is_match = |it: &&QueuedInstruction| {
                     search.state.is_none_or(|state| state == it.state) && self.matches_filter(&filter, it)
                 };
-                numbers.extend(page.iter().filter(is_match).map(|entry| entry.number));
-                next = page.last().map(|last| last.number).filter(|_| page.len() == PAGE_SIZE_MAX);
+                numbers.extend(page.iter().filter(is_match).map(|entry| entry.serial_number));
+                next = page.last().map(|last| last.serial_number).filter(|_| page.len() == PAGE_SIZE_MAX);
                 let Some(last) = next else { break };
                 (examined, before) = (examined + page.len(), last);
             }
@@ -178,12 +186,15 @@ impl InstructionQueries {
         // If the ledger is unreachable, its last known date is used.
         drop(self.dependencies.calendar.refresh().await);
         let (date, (by_state, netted_totals)) =
-            self.state.with_book(|book| (book.today.to_string(), book.totals.visible_to(visibility)));
+            self.shared_book.with_book(|book| (book.today.to_string(), book.totals.visible_to(visibility)));
         let mut states = Vec::new();
         for state in QueuedState::ALL {
-            states.push(self.state_sum(state, by_state.get(&state).unwrap_or(&InstructionTotal::default())).await?);
+            states.push(
+                self.format_total_for_state(state, by_state.get(&state).unwrap_or(&InstructionTotal::default()))
+                    .await?,
+            );
         }
-        let netted_totals = self.state_sum(QueuedState::Settled, &netted_totals).await?;
+        let netted_totals = self.format_total_for_state(QueuedState::Settled, &netted_totals).await?;
         Ok(DaySums { date, time_zone: self.dependencies.calendar.zone().to_string(), states, netted: netted_totals })
     }
 
@@ -192,10 +203,11 @@ impl InstructionQueries {
         visibility: &Visibility,
         name: &InstructionSelector,
     ) -> Result<u64, Problem> {
-        let party = name.party.as_deref().map(|party| self.dependencies.names.party("party", party)).transpose()?;
+        let party =
+            name.party.as_deref().map(|party| self.dependencies.names.resolve_party("party", party)).transpose()?;
         let mut users = Vec::new();
         for form in parse_reference_forms("reference", &name.reference)?.all() {
-            users.extend(self.state.store.parties_using_reference(form.clone()).await?);
+            users.extend(self.shared_book.store.parties_using_reference(form.clone()).await?);
         }
         users.retain(|(user, _)| visibility.includes_party(user) && party.is_none_or(|party| party == *user));
         match users.as_slice() {
@@ -242,15 +254,15 @@ impl InstructionQueries {
     /// undo.
     pub(super) async fn views(&self, visibility: &Visibility, numbers: Vec<u64>) -> Result<Vec<QueuedView>, Problem> {
         let open: Vec<_> = self
-            .state
+            .shared_book
             .with_book(|book| numbers.iter().map(|number| InstructionSnapshot::from_book(book, *number)).collect());
-        self.state.store.sync().await?;
+        self.shared_book.store.sync().await?;
         let mut views = Vec::with_capacity(numbers.len());
         for (number, open) in numbers.into_iter().zip(open) {
             let snapshot = match open {
                 Some(open) => open,
                 None => InstructionSnapshot::from_ended_instruction(
-                    self.auditor.check_for_violation(self.state.get_instruction(number).await?).await?,
+                    self.auditor.check_for_violation(self.shared_book.get_instruction(number).await?).await?,
                 ),
             };
             views.push(Box::pin(self.renderer.render_view(visibility, snapshot)).await?);
@@ -261,13 +273,18 @@ impl InstructionQueries {
     fn parse_filter<'a>(
         &self,
         visibility: &'a Visibility,
-        search: &QueuedSearch,
+        search: &QueuedInstructionSearch,
     ) -> Result<InstructionFilter<'a>, Problem> {
         let day = |field, text: &Option<String>| text.as_deref().map(|text| parse_field(field, text)).transpose();
-        let asset = search.asset.as_deref().map(|text| self.dependencies.names.asset("asset", text)).transpose()?;
+        let asset =
+            search.asset.as_deref().map(|text| self.dependencies.names.resolve_asset("asset", text)).transpose()?;
         Ok(InstructionFilter {
             visibility,
-            party: search.party.as_deref().map(|text| self.dependencies.names.party("party", text)).transpose()?,
+            party: search
+                .party
+                .as_deref()
+                .map(|text| self.dependencies.names.resolve_party("party", text))
+                .transpose()?,
             reference_substring: search
                 .search
                 .as_deref()
@@ -300,7 +317,9 @@ impl InstructionQueries {
             .chain(entry.matched_side.iter().map(|(_, reference)| reference));
         signers.iter().any(|party| filter.visibility.includes_party(party))
             && filter.party.is_none_or(|party| signers.contains(&party))
-            && filter.has_violation.is_none_or(|has_exception| has_exception == entry.controls.violation.is_some())
+            && filter
+                .has_violation
+                .is_none_or(|has_exception| has_exception == entry.controls.violation_description.is_some())
             && filter.file_id.is_none_or(|file| entry.file_id == Some(file))
             && entry.outcome.as_ref().is_none_or(|(_, time)| Some(*time) >= filter.ended_since)
             && filter.asset.is_none_or(|asset| legs.iter().any(|leg| leg.asset == asset))
@@ -317,8 +336,14 @@ impl InstructionQueries {
     async fn filter_by_amount(&self, numbers: Vec<u64>, amount: &AmountFilter) -> Result<Vec<u64>, Problem> {
         let mut found = Vec::new();
         for number in numbers {
-            for leg in
-                self.state.get_instruction(number).await?.details.legs().iter().filter(|leg| amount.may_match(leg))
+            for leg in self
+                .shared_book
+                .get_instruction(number)
+                .await?
+                .details
+                .legs()
+                .iter()
+                .filter(|leg| amount.may_match(leg))
             {
                 let decimals = self.dependencies.assets.description(&leg.asset).await?.map_or(0, |it| it.decimals);
                 found.extend(amount.matches_exactly(leg, decimals).then_some(number));
@@ -328,14 +353,14 @@ impl InstructionQueries {
         Ok(found)
     }
 
-    async fn state_sum(&self, state: QueuedState, sum: &InstructionTotal) -> Result<StateSum, Problem> {
+    async fn format_total_for_state(&self, state: QueuedState, sum: &InstructionTotal) -> Result<StateSum, Problem> {
         let mut amounts = Vec::new();
-        for (asset, quantity) in &sum.amounts {
+        for (asset, quantity) in &sum.delivered_amounts {
             amounts.push(self.dependencies.assets.amount_text(asset, quantity).await?);
         }
         Ok(StateSum {
             state,
-            instructions: sum.count.unsigned_abs(),
+            instructions: sum.instruction_count.unsigned_abs(),
             matched: sum.matched_count.unsigned_abs(),
             amounts,
         })

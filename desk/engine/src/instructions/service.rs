@@ -16,7 +16,7 @@ use super::netting::NettingTask;
 use super::publisher::ControlPublisher;
 use super::reconcile::Reconciler;
 use super::scheduler::Scheduler;
-use super::search::{DaySums, InstructionQueries, QueuedPage, QueuedSearch};
+use super::search::{DaySums, InstructionQueries, QueuedInstructionSearch, QueuedPage};
 use super::state::{RETRY_PAUSE, SharedInstructionBook};
 use super::view::{QueuedPreview, QueuedView};
 use crate::base::error::{DeskFault, EngineError};
@@ -32,7 +32,7 @@ use crate::settle::settings::DaySettings;
 #[derive(Debug)]
 pub struct InstructionService {
     pub(super) dependencies: Arc<InstructionDependencies>,
-    pub(super) state: Arc<SharedInstructionBook>,
+    pub(super) shared_book: Arc<SharedInstructionBook>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) publisher: Arc<ControlPublisher>,
     pub(super) auditor: Arc<CancellationAuditor>,
@@ -56,7 +56,7 @@ impl InstructionService {
 
     /// Returns the current time, corrected if the local clock is known to differ from the ledger's.
     pub fn now(&self) -> LogTime {
-        self.dependencies.calendar.timestamp()
+        self.dependencies.calendar.corrected_local_time()
     }
 
     /// Returns the date of the current log time in the desk's time zone.
@@ -101,17 +101,17 @@ impl InstructionService {
         if !is_dry_run {
             // Update the in-memory rules before awaiting the write, because the write continues even if the caller
             // disconnects.
-            let store_write = self.state.store.set_settings(rules.encode());
+            let store_write = self.shared_book.store.set_settings(rules.encode());
             self.dependencies.calendar.set_business_days(rules.business_days.clone());
             self.dependencies.settlement_gate.set_rules(rules);
             if change.netting_groups.is_some() || change.netting_rates.is_some() {
-                self.state.with_book(|book| book.queues.mark_all_for_netting());
+                self.shared_book.with_book(|book| book.queues.mark_all_for_netting());
             }
             if change.daily_approval_above.is_some() {
-                self.state.with_book(|book| book.reserve_deliveries());
+                self.shared_book.with_book(|book| book.reserve_deliveries());
             }
             store_write.await?;
-            self.state.scheduler_wakeup.notify_one();
+            self.shared_book.scheduler_wakeup.notify_one();
         }
         Ok(settings)
     }
@@ -153,13 +153,13 @@ impl InstructionService {
     /// # Errors
     /// Fails if the instruction reaches a final state before the change applies, or the caller is not authorised. Also
     /// fails if the outcome of an in-flight settlement attempt is not known in time.
-    pub async fn change(
+    pub async fn change_instruction(
         &self,
         caller: &Arc<dyn Caller>,
         name: InstructionSelector,
         change: QueuedChange,
     ) -> Result<QueuedView, EngineError> {
-        self.change_processor.change(caller, name, change).await
+        self.change_processor.change_instruction(caller, name, change).await
     }
 
     /// Changes a queued instruction for a file line, without waiting for the resulting state. A dry run only validates
@@ -175,7 +175,7 @@ impl InstructionService {
         self.change_processor.change_from_file(caller, number, change, file, is_dry_run).await
     }
 
-    /// Describes the instruction as it would be after [`Self::change`], without changing anything.
+    /// Describes the instruction as it would be after [`Self::change_instruction`], without changing anything.
     pub async fn preview_change(
         &self,
         caller: &dyn Caller,
@@ -187,8 +187,8 @@ impl InstructionService {
 
     /// Releases the instructions that the desk put on hold when it started from a backup or with a new journal, as far
     /// as the caller is permitted. Returns how many were released.
-    pub async fn release_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
-        self.change_processor.release_after_restore(caller).await
+    pub async fn release_holds_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
+        self.change_processor.release_holds_after_restore(caller).await
     }
 
     /// Returns the current state of a queued instruction.
@@ -200,7 +200,7 @@ impl InstructionService {
     }
 
     /// Returns one page of queued instructions.
-    pub async fn list(&self, visibility: &Visibility, search: &QueuedSearch) -> Result<QueuedPage, Problem> {
+    pub async fn list(&self, visibility: &Visibility, search: &QueuedInstructionSearch) -> Result<QueuedPage, Problem> {
         self.queries.list(visibility, search).await
     }
 
@@ -215,8 +215,8 @@ impl InstructionService {
     }
 
     /// Returns the number of instructions awaiting approval, by file id.
-    pub fn files_awaiting_approval(&self, visibility: &Visibility) -> BTreeMap<u64, u64> {
-        self.file_change_processor.files_awaiting_approval(visibility)
+    pub fn pending_approval_counts_by_file(&self, visibility: &Visibility) -> BTreeMap<u64, u64> {
+        self.file_change_processor.pending_approval_counts_by_file(visibility)
     }
 
     /// Atomically approves all of a file's instructions that await approval, and returns how many there were. If
@@ -231,14 +231,14 @@ impl InstructionService {
 
     /// Records that a caller was shown these instructions, so that it can approve them without naming their versions.
     pub fn record_instructions_seen(&self, caller: &dyn Caller, views: &[QueuedView]) {
-        self.state.with_book(|book| {
-            views.iter().for_each(|view| book.record_version_seen(caller.name(), view.number, view.version))
+        self.shared_book.with_book(|book| {
+            views.iter().for_each(|view| book.record_amendment_seen(caller.name(), view.number, view.version))
         });
     }
 
     /// Records that a caller was shown the instructions of a file that await approval.
-    pub fn record_file_seen(&self, caller: &dyn Caller, file: u64, approval: &FileApproval) {
-        self.file_change_processor.record_file_seen(caller, file, &approval.digest);
+    pub fn record_file_seen_by_approver(&self, caller: &dyn Caller, file: u64, approval: &FileApproval) {
+        self.file_change_processor.record_file_seen_by_approver(caller, file, &approval.digest);
     }
 
     /// Immediately checks for instructions that settled despite a hold, cancellation, amendment or missing approval.
@@ -266,15 +266,15 @@ impl InstructionService {
     /// Loads the open instructions, retrying while the ledger is unreachable. Call this after the outbox's transactions
     /// are resolved and the journal has caught up.
     pub(crate) async fn start(&self) -> Result<(), DeskFault> {
-        while let Err(problem) = self.reconciler.load().await {
+        while let Err(problem) = self.reconciler.load_open_instructions().await {
             if problem.kind == proto::ProblemKind::StorageFailed {
-                return Err(DeskFault::Journal(problem));
+                return Err(DeskFault::JournalFailed(problem));
             }
             tracing::warn!(%problem, "queued instructions cannot be compared with the ledger yet");
             sleep(RETRY_PAUSE).await;
         }
-        self.state.with_book(|book| book.is_started = true);
-        self.state.store.clear_restore_flag().await.map_err(DeskFault::Journal)
+        self.shared_book.with_book(|book| book.is_started = true);
+        self.shared_book.store.clear_restore_flag().await.map_err(DeskFault::JournalFailed)
     }
 
     /// Runs the background tasks that settle queued instructions. Returns only if the store fails.
@@ -282,9 +282,9 @@ impl InstructionService {
         tokio::select! {
             // Cancelling the other branches is safe, because the desk stops on this fault.
             biased;
-            fault = self.state.store.wait_for_write_failure() => fault,
+            fault = self.shared_book.store.wait_for_write_failure() => fault,
             never = self.scheduler.run() => never,
-            never = self.scheduler.watch_dates() => never,
+            never = self.scheduler.advance_log_time_on_due_dates() => never,
             never = self.publisher.run() => never,
             never = self.dependencies.control_log.run_lease_renewal() => never,
             never = self.auditor.run() => never,

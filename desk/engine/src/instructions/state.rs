@@ -12,7 +12,7 @@ use super::book::{InstructionBook, OpenInstruction};
 use super::entry::{QueuedInstruction, QueuedState};
 use super::netting_state::NettingState;
 use super::store::InstructionStore;
-use crate::base::error::disk_failed;
+use crate::base::error::report_storage_failure;
 use crate::history::calendar::Calendar;
 
 /// How long a response waits for an instruction that is settling.
@@ -36,12 +36,12 @@ pub(super) struct SharedInstructionBook {
 impl SharedInstructionBook {
     /// Locks the open instructions, runs `work` on them, and schedules a write of the instructions that changed.
     pub(super) fn with_book<T>(&self, work: impl FnOnce(&mut InstructionBook) -> T) -> T {
-        let (mut book, now) = (self.book.lock(), self.calendar.timestamp());
+        let (mut book, now) = (self.book.lock(), self.calendar.corrected_local_time());
         let today = self.calendar.today();
         book.set_time(now, today, self.calendar.business_days().first_on_or_after(today));
-        let (was_empty, mut changed) = (book.open_instructions.is_empty(), book.refresh());
+        let (was_empty, mut changed) = (book.open_instructions.is_empty(), book.refresh_stale_instructions());
         let result = work(&mut book);
-        changed.extend(book.refresh());
+        changed.extend(book.refresh_stale_instructions());
         self.store.write(changed);
         self.netting.wake_if_needed(&book.queues);
         if std::mem::take(&mut book.must_wake_publisher) {
@@ -54,18 +54,24 @@ impl SharedInstructionBook {
     }
 
     pub(super) async fn get_instruction(&self, number: u64) -> Result<QueuedInstruction, Problem> {
-        match self.with_book(|book| book.open_instructions.get(&number).map(|open| open.entry.clone())) {
+        match self.with_book(|book| book.open_instructions.get(&number).map(|open| open.instruction.clone())) {
             Some(entry) => Ok(entry),
-            None => {
-                self.store.get(number).await?.ok_or_else(|| disk_failed("instruction database", "an entry is missing"))
-            }
+            None => self
+                .store
+                .get(number)
+                .await?
+                .ok_or_else(|| report_storage_failure("instruction database", "an entry is missing")),
         }
     }
 
     /// Waits until an instruction reaches a final state or satisfies `is_met`.
     pub(super) async fn wait_until(&self, number: u64, is_met: impl Fn(&OpenInstruction) -> bool) {
         let watch = |book: &mut InstructionBook| {
-            book.open_instructions.get(&number).filter(|it| !is_met(it)).is_some().then(|| book.watch(number))
+            book.open_instructions
+                .get(&number)
+                .filter(|it| !is_met(it))
+                .is_some()
+                .then(|| book.watch_instruction(number))
         };
         while let Some(refreshed) = self.with_book(watch).flatten() {
             drop(refreshed.await);
@@ -76,7 +82,7 @@ impl SharedInstructionBook {
     pub(super) async fn wait_while_settling(&self, numbers: Vec<u64>) {
         let wait_for_all = async {
             for number in numbers {
-                self.wait_until(number, |open| open.contribution.state != QueuedState::Settling).await;
+                self.wait_until(number, |open| open.totals_contribution.state != QueuedState::Settling).await;
             }
         };
         drop(timeout(SETTLING_TIMEOUT, Box::pin(wait_for_all)).await);

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::entry::{QueuedInstruction, QueuedOutcome, QueuedState};
 use super::settings_copy::SettingsCopy;
 use crate::base::disk::DeskDisk;
-use crate::base::error::{DeskFault, disk_failed};
+use crate::base::error::{DeskFault, report_storage_failure};
 use crate::base::sqlite::{Database, Schema, in_transaction, to_sql_integer};
 use crate::settle::gate::Cancellation;
 use crate::settle::settings::SettlementRules;
@@ -95,7 +95,7 @@ pub(super) struct InstructionStore {
     settings_copy: SettingsCopy,
     pending_writes: Arc<Mutex<BTreeMap<u64, QueuedInstruction>>>,
     /// The error of a failed write. Once set, every call to the store fails.
-    failure: watch::Sender<Option<String>>,
+    write_error: watch::Sender<Option<String>>,
 }
 
 impl InstructionStore {
@@ -135,8 +135,13 @@ impl InstructionStore {
                 .run_blocking(|it| write_settings(it, &rules.encode()))
                 .map_err(|fault| DeskFault::file(&path, fault))?;
         }
-        let store =
-            Self { database, settings_copy, path, pending_writes: Arc::default(), failure: watch::Sender::default() };
+        let store = Self {
+            database,
+            settings_copy,
+            path,
+            pending_writes: Arc::default(),
+            write_error: watch::Sender::default(),
+        };
         Ok((
             store,
             InstructionStartupState {
@@ -151,11 +156,11 @@ impl InstructionStore {
     pub(super) fn write(&self, entries: Vec<QueuedInstruction>) {
         let mut unwritten = self.pending_writes.lock();
         let needs_job = unwritten.is_empty() && !entries.is_empty();
-        unwritten.extend(entries.into_iter().map(|entry| (entry.number, entry)));
+        unwritten.extend(entries.into_iter().map(|entry| (entry.serial_number, entry)));
         if !needs_job {
             return;
         }
-        let (unwritten, failure) = (Arc::clone(&self.pending_writes), self.failure.clone());
+        let (unwritten, failure) = (Arc::clone(&self.pending_writes), self.write_error.clone());
         drop(self.database.run(move |connection| {
             let entries = std::mem::take(&mut *unwritten.lock());
 
@@ -173,7 +178,8 @@ impl InstructionStore {
 
     /// Waits until a write to the store fails, and returns the error.
     pub(super) async fn wait_for_write_failure(&self) -> DeskFault {
-        let failure = self.failure.subscribe().wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
+        let failure =
+            self.write_error.subscribe().wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
         let reason = failure.unwrap_or_default();
         DeskFault::file(&self.path, format!("{reason}. Check that its disk works and has free space, and start again"))
     }
@@ -183,7 +189,7 @@ impl InstructionStore {
         let copy = self.settings_copy.clone();
         let write_result =
             self.run(move |connection| write_settings(connection, &settings).map(|()| copy.write(&settings)));
-        async { write_result.await?.map_err(|fault| disk_failed("copy of the settings", fault)) }
+        async { write_result.await?.map_err(|fault| report_storage_failure("copy of the settings", fault)) }
     }
 
     /// Stores the cancellation of a reference that has no queued instruction. The write starts even if the future is
@@ -234,8 +240,10 @@ impl InstructionStore {
 
     pub(super) async fn get(&self, number: u64) -> Result<Option<QueuedInstruction>, Problem> {
         let query = "SELECT entry FROM instructions WHERE number = ?";
-        self.run(move |it| it.prepare_cached(query)?.query_row([to_sql_integer(number)], entry_from_row).optional())
-            .await
+        self.run(move |it| {
+            it.prepare_cached(query)?.query_row([to_sql_integer(number)], instruction_from_row).optional()
+        })
+        .await
     }
 
     /// Returns the serial number of the instruction that uses each of these references, if any.
@@ -244,7 +252,7 @@ impl InstructionStore {
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<Vec<Option<u64>>, Problem> {
         Ok(self
-            .look_up_references(references)
+            .find_instructions_by_reference(references)
             .await?
             .into_iter()
             .map(|found| found.map(|(number, _)| number))
@@ -252,7 +260,7 @@ impl InstructionStore {
     }
 
     /// Returns, for each reference, the number of its instruction and whether that is cancelled or expired.
-    pub(super) async fn look_up_references(
+    pub(super) async fn find_instructions_by_reference(
         &self,
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<Vec<Option<(u64, bool)>>, Problem> {
@@ -263,7 +271,7 @@ impl InstructionStore {
             )?;
             let mut state_of = |(party, reference): &(Party, SettlementReference)| {
                 let key = params![reference.as_str(), party.as_bytes()];
-                query.query_row(key, |row| Ok((number_from_row(row)?, row.get(1)?))).optional()
+                query.query_row(key, |row| Ok((instruction_number_from_row(row)?, row.get(1)?))).optional()
             };
             references.iter().map(&mut state_of).collect()
         })
@@ -278,7 +286,9 @@ impl InstructionStore {
         self.run(move |connection| {
             let mut query = connection.prepare_cached("SELECT number, party FROM given WHERE reference = ?")?;
             query
-                .query_map([reference.as_str()], |row| Ok((Party::from_bytes(row.get(1)?), number_from_row(row)?)))?
+                .query_map([reference.as_str()], |row| {
+                    Ok((Party::from_bytes(row.get(1)?), instruction_number_from_row(row)?))
+                })?
                 .collect()
         })
         .await
@@ -300,7 +310,7 @@ impl InstructionStore {
         };
         let query = format!("SELECT entry FROM instructions WHERE number < ? {condition} ORDER BY number DESC");
         self.run(move |it| {
-            it.prepare(&query)?.query_map([to_sql_integer(before)], entry_from_row)?.take(limit).collect()
+            it.prepare(&query)?.query_map([to_sql_integer(before)], instruction_from_row)?.take(limit).collect()
         })
         .await
     }
@@ -314,7 +324,7 @@ impl InstructionStore {
     ) -> Result<T, Problem> {
         self.run(move |connection| {
             let mut query = connection.prepare("SELECT entry FROM instructions WHERE ended >= ?")?;
-            for entry in query.query_map([to_sql_integer(since.unix_millis())], entry_from_row)? {
+            for entry in query.query_map([to_sql_integer(since.unix_millis())], instruction_from_row)? {
                 add(&mut sum, &entry?);
             }
             Ok(sum)
@@ -326,12 +336,12 @@ impl InstructionStore {
         &self,
         job: impl FnOnce(&Connection) -> Result<T> + Send + 'static,
     ) -> impl Future<Output = Result<T, Problem>> {
-        let failure = self.failure.subscribe();
+        let failure = self.write_error.subscribe();
         let result = self.database.run(move |connection| {
             let failure = failure.borrow().clone();
             failure.map_or_else(|| job(connection).map_err(|fault| fault.to_string()), Err)
         });
-        let disk_error = |reason| disk_failed("instruction database", reason);
+        let disk_error = |reason| report_storage_failure("instruction database", reason);
         async move { result.await.unwrap_or_else(|error| Err(error.to_string())).map_err(disk_error) }
     }
 }
@@ -343,9 +353,10 @@ fn write_all<'a>(connection: &Connection, entries: impl Iterator<Item = &'a Queu
     let mut insert_reference = connection.prepare_cached("INSERT OR IGNORE INTO given VALUES (?, ?, ?)")?;
     for entry in entries {
         assert_eq!(entry.outcome.is_some(), entry.state.is_final(), "exactly the final states have an end");
-        let (number, file) = (to_sql_integer(entry.number), entry.file_id.map(u64::cast_signed));
+        let (number, file) = (to_sql_integer(entry.serial_number), entry.file_id.map(u64::cast_signed));
         let ended_at_ms = entry.outcome.as_ref().map(|(_, time)| to_sql_integer(time.unix_millis()));
-        let (bytes, is_exception) = (canonical_bytes(&(entry, &entry.controls)), entry.controls.violation.is_some());
+        let (bytes, is_exception) =
+            (canonical_bytes(&(entry, &entry.controls)), entry.controls.violation_description.is_some());
         insert_instruction.execute(params![number, entry.state.name(), ended_at_ms, file, bytes, is_exception])?;
         for (party, reference) in entry.references() {
             insert_reference.execute(params![reference.as_str(), party.as_bytes(), number])?;
@@ -365,7 +376,7 @@ fn write_settings(connection: &Connection, settings: &[u8]) -> Result<()> {
     connection.execute("UPDATE day SET settings = ?", [settings]).map(drop)
 }
 
-fn entry_from_row(row: &Row<'_>) -> Result<QueuedInstruction> {
+fn instruction_from_row(row: &Row<'_>) -> Result<QueuedInstruction> {
     let (mut bytes, corrupt) = (row.get_ref(0)?.as_blob()?, |fault| FromSqlError::Other(Box::new(fault)));
     let mut entry = QueuedInstruction::deserialize(&mut bytes).map_err(corrupt)?;
     if !bytes.is_empty() {
@@ -374,6 +385,6 @@ fn entry_from_row(row: &Row<'_>) -> Result<QueuedInstruction> {
     Ok(entry)
 }
 
-fn number_from_row(row: &Row<'_>) -> Result<u64> {
+fn instruction_number_from_row(row: &Row<'_>) -> Result<u64> {
     row.get(0).map(i64::unsigned_abs)
 }

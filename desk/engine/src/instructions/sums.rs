@@ -5,27 +5,27 @@ use std::collections::BTreeMap;
 use ledger::Party;
 
 use super::entry::{QueuedInstruction, QueuedOutcome, QueuedState};
-use super::funds::Amounts;
+use super::funds::AmountsByAsset;
 use crate::model::visibility::Visibility;
 
 /// A count of instructions, and the total amounts that their parties deliver.
 #[derive(Debug, Clone, Default)]
 pub(super) struct InstructionTotal {
-    pub(super) count: i64,
+    pub(super) instruction_count: i64,
     /// How many of the instructions are matched trades.
     pub(super) matched_count: i64,
-    pub(super) amounts: Amounts,
+    pub(super) delivered_amounts: AmountsByAsset,
 }
 
 impl InstructionTotal {
     pub(super) fn add(&mut self, other: &Self, sign: i8) {
-        self.count += other.count * i64::from(sign);
+        self.instruction_count += other.instruction_count * i64::from(sign);
         self.matched_count += other.matched_count * i64::from(sign);
-        for (asset, quantity) in &other.amounts {
-            let sum = self.amounts.entry(*asset).or_default();
+        for (asset, quantity) in &other.delivered_amounts {
+            let sum = self.delivered_amounts.entry(*asset).or_default();
             *sum = sum.saturating_add(quantity * i128::from(sign));
         }
-        self.amounts.retain(|_, sum| *sum != 0);
+        self.delivered_amounts.retain(|_, sum| *sum != 0);
     }
 }
 
@@ -41,7 +41,7 @@ pub(super) struct TotalsContribution {
 
 impl TotalsContribution {
     pub(super) fn new(entry: &QueuedInstruction, state: QueuedState) -> Self {
-        let (parties, mut amounts) = (entry.details.signers(), Amounts::new());
+        let (parties, mut amounts) = (entry.details.signers(), AmountsByAsset::new());
         let (legs, is_netted) = match &entry.outcome {
             Some((QueuedOutcome::Settled { legs, is_netted, .. }, _)) => (legs.clone(), *is_netted),
             Some(_) | None => (entry.details.legs(), false),
@@ -55,16 +55,20 @@ impl TotalsContribution {
             parties,
             state,
             is_netted,
-            sum: InstructionTotal { count: 1, matched_count: i64::from(is_matched), amounts },
+            sum: InstructionTotal {
+                instruction_count: 1,
+                matched_count: i64::from(is_matched),
+                delivered_amounts: amounts,
+            },
         }
     }
 }
 
 /// The day's instruction totals, keyed by `(parties that may see the instructions, state, whether netted)`.
 #[derive(Debug, Default)]
-pub(super) struct InstructionTotals(BTreeMap<(Vec<Party>, QueuedState, bool), InstructionTotal>);
+pub(super) struct DailyInstructionTotals(BTreeMap<(Vec<Party>, QueuedState, bool), InstructionTotal>);
 
-impl InstructionTotals {
+impl DailyInstructionTotals {
     pub(super) fn add(&mut self, contribution: &TotalsContribution, sign: i8) {
         let key = (contribution.parties.clone(), contribution.state, contribution.is_netted);
         self.0.entry(key).or_default().add(&contribution.sum, sign);
@@ -76,7 +80,7 @@ impl InstructionTotals {
 
     /// Removes the totals of ended instructions, at the start of a new day.
     pub(super) fn clear_ended_instructions(&mut self) {
-        self.0.retain(|(_, state, _), sum| !state.is_final() && sum.count > 0);
+        self.0.retain(|(_, state, _), sum| !state.is_final() && sum.instruction_count > 0);
     }
 
     /// Returns the totals that the caller may see: by state, and for netted instructions.

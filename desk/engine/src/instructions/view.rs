@@ -161,9 +161,9 @@ pub struct QueuedPreview {
 /// A point-in-time copy of an instruction's state, from which its API view is built.
 #[derive(Debug)]
 pub(super) struct InstructionSnapshot {
-    pub(super) entry: QueuedInstruction,
+    pub(super) instruction: QueuedInstruction,
     state: QueuedState,
-    failure: Option<String>,
+    last_attempt_error: Option<String>,
     /// The party whose keys the instruction is waiting for, if nothing else blocks it.
     blocked_party: Option<Party>,
     /// The settlement date of the instruction, or else of its matched side.
@@ -178,8 +178,8 @@ impl InstructionSnapshot {
     pub(super) fn from_ended_instruction(entry: QueuedInstruction) -> Self {
         Self {
             state: entry.state,
-            entry,
-            failure: None,
+            instruction: entry,
+            last_attempt_error: None,
             blocked_party: None,
             settlement_date: None,
             shortfalls: Vec::new(),
@@ -191,7 +191,9 @@ impl InstructionSnapshot {
     pub(super) fn from_book(book: &InstructionBook, number: u64) -> Option<Self> {
         let open = book.open_instructions.get(&number)?;
         let members = |number| {
-            book.settlement_group(number).into_iter().filter_map(|it| Some(&book.open_instructions.get(&it)?.entry))
+            book.instructions_settling_together(number)
+                .into_iter()
+                .filter_map(|it| Some(&book.open_instructions.get(&it)?.instruction))
         };
         let reserved_by = |shortfall: &Shortfall| {
             let mut references = members(shortfall.reserved_by?.1).flat_map(QueuedInstruction::references);
@@ -201,18 +203,18 @@ impl InstructionSnapshot {
         };
         let shortfalls = open.rank.map(|rank| book.queues.shortfalls(rank)).unwrap_or_default();
         let near_matches = open
-            .entry
+            .instruction
             .trade_side()
-            .filter(|_| open.entry.matched_side.is_none())
+            .filter(|_| open.instruction.matched_side.is_none())
             .map(|side| book.unmatched_sides.near_matches(&side));
         let with_reference = |(id, side, fields)| Some((book.side_reference(id)?.to_string(), side, fields));
         Some(Self {
-            entry: open.entry.clone(),
-            state: open.contribution.state,
-            failure: open.last_failure.clone(),
+            instruction: open.instruction.clone(),
+            state: open.totals_contribution.state,
+            last_attempt_error: open.last_attempt_error.clone(),
             blocked_party: book
-                .blocked_signer(&book.settlement_group(number))
-                .filter(|_| book.blocking_state(&open.entry).is_none()),
+                .blocked_signer(&book.instructions_settling_together(number))
+                .filter(|_| book.blocking_state(&open.instruction).is_none()),
             settlement_date: members(number).find_map(|entry| entry.details.date),
             shortfalls: shortfalls.into_iter().map(|shortfall| (shortfall, reserved_by(&shortfall))).collect(),
             near_matches: near_matches.into_iter().flatten().filter_map(with_reference).collect(),
@@ -233,10 +235,12 @@ impl InstructionRenderer {
         visibility: &Visibility,
         snapshot: InstructionSnapshot,
     ) -> Result<QueuedView, Problem> {
-        let (book, entry, state) = (self.dependencies.names.address_book(), &snapshot.entry, snapshot.state);
+        let (book, entry, state) = (self.dependencies.names.address_book(), &snapshot.instruction, snapshot.state);
         let (details, text) = (&entry.details, |reference: &ledger::SettlementReference| reference.to_string());
         let mut settlement = None;
-        if let Some((QueuedOutcome::Settled { transaction, position, legs, is_netted }, _)) = &entry.outcome {
+        if let Some((QueuedOutcome::Settled { transaction, journal_cursor: position, legs, is_netted }, _)) =
+            &entry.outcome
+        {
             let settled_leg = legs.iter().find(|leg| leg.payer == entry.party()).unwrap_or(&details.delivered_leg);
             let (transaction, position) = (transaction.to_string(), position.clone());
             settlement = Some(QueuedSettlement {
@@ -267,10 +271,10 @@ impl InstructionRenderer {
         let reason =
             self.state_reason(visibility, &snapshot).await? + &self.describe_reference_reuse(visibility, entry).await?;
         Ok(QueuedView {
-            number: entry.number,
+            number: entry.serial_number,
             bound: bound_references,
             local_only,
-            exception: entry.controls.violation.clone(),
+            exception: entry.controls.violation_description.clone(),
             reference: text(&entry.reference),
             party: book.party_text(&entry.party()),
             state,
@@ -284,7 +288,7 @@ impl InstructionRenderer {
             common_reference: details.common_reference.as_ref().map(text),
             tolerance: self.optional_amount_text(tolerance_leg).await?,
             settlement_date: details.date.map(|date| date.to_string()),
-            last_day: entry.last_day.to_string(),
+            last_day: entry.last_settlement_date.to_string(),
             priority: details.priority,
             hold: (!entry.holds().is_empty() || entry.blocking_reason() == Some(BlockingReason::TermsConflict))
                 && !state.is_final(),
@@ -332,7 +336,7 @@ impl InstructionRenderer {
             None => {
                 format!(
                     "The instruction can settle from {from} until {}, as soon as {}.",
-                    entry.last_day,
+                    entry.last_settlement_date,
                     conditions.join(" and ")
                 )
             }
@@ -353,7 +357,7 @@ impl InstructionRenderer {
     }
 
     async fn state_reason(&self, visibility: &Visibility, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
-        let entry = &snapshot.entry;
+        let entry = &snapshot.instruction;
         let counterparty_name = self.dependencies.names.address_book().party_text(&entry.details.counterparty());
         if let Some(party) = snapshot.blocked_party.filter(|_| snapshot.state == QueuedState::OnHold) {
             let blocked_reason =
@@ -372,13 +376,17 @@ impl InstructionRenderer {
             }
             (_, Some((QueuedOutcome::Cancelled(by), _))) => format!("{by} has cancelled it"),
             (_, Some((QueuedOutcome::Expired(QueuedState::Settling), _))) => {
-                format!("its last day was {}", entry.last_day)
+                format!("its last day was {}", entry.last_settlement_date)
             }
             (_, Some((QueuedOutcome::Expired(state), _))) => {
-                format!("the instruction was still {} at the end of {}", state.display_name(), entry.last_day)
+                format!(
+                    "the instruction was still {} at the end of {}",
+                    state.display_name(),
+                    entry.last_settlement_date
+                )
             }
             (QueuedState::AwaitingApproval, _) => {
-                format!("a token other than {} must approve it", entry.authors.join(" and "))
+                format!("a token other than {} must approve it", entry.author_token_names.join(" and "))
             }
             (QueuedState::OnHold, _)
                 if entry.blocking_reason() == Some(BlockingReason::TermsConflict)
@@ -405,7 +413,7 @@ impl InstructionRenderer {
             (QueuedState::LackingFunds, _) if !snapshot.shortfalls.is_empty() => {
                 self.describe_shortfalls(visibility, snapshot).await?
             }
-            (_, None) => match &snapshot.failure {
+            (_, None) => match &snapshot.last_attempt_error {
                 Some(failure) => format!("the desk will retry after {failure}"),
                 None => "a settlement attempt is in progress".to_owned(),
             },
@@ -418,7 +426,7 @@ impl InstructionRenderer {
         visibility: &Visibility,
         entry: &QueuedInstruction,
     ) -> Result<String, Problem> {
-        if let Some(exception) = &entry.controls.violation {
+        if let Some(exception) = &entry.controls.violation_description {
             return Ok(format!(". Exception: {exception}. Reconcile it with the counterparty"));
         }
         if !matches!(entry.state, QueuedState::Cancelled | QueuedState::Expired) {
@@ -458,7 +466,7 @@ impl InstructionRenderer {
     }
 
     async fn near_matches(&self, snapshot: &InstructionSnapshot) -> Result<Vec<NearMatch>, Problem> {
-        let (Some(own_side), mut near_matches) = (snapshot.entry.trade_side(), Vec::new()) else {
+        let (Some(own_side), mut near_matches) = (snapshot.instruction.trade_side(), Vec::new()) else {
             return Ok(Vec::new());
         };
         for (reference, other, fields) in snapshot.near_matches.iter().filter(|(.., fields)| !fields.is_empty()) {
@@ -466,7 +474,7 @@ impl InstructionRenderer {
             for field in fields {
                 let (name, mut ours) = self.field_name_and_value(&own_side, *field).await?;
                 if *field == SideField::CommonReference {
-                    ours = snapshot.entry.details.common_reference.iter().map(ToString::to_string).collect();
+                    ours = snapshot.instruction.details.common_reference.iter().map(ToString::to_string).collect();
                 }
                 differences.push(FieldDifference {
                     field: name,

@@ -67,39 +67,39 @@ impl InstructionService {
         });
         let reconciler = Arc::new(Reconciler {
             dependencies: Arc::clone(&engine),
-            state: Arc::clone(&state),
+            shared_book: Arc::clone(&state),
             restore_kind: stored.restore_kind,
-            event_cursor: tokio::sync::Mutex::default(),
+            last_applied_journal_position: tokio::sync::Mutex::default(),
             last_proposal_import_count: AtomicU64::new(0),
             hold_privileges_by_token: OnceLock::new(),
         });
         let publisher = Arc::new(ControlPublisher {
             dependencies: Arc::clone(&engine),
-            state: Arc::clone(&state),
+            shared_book: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
-            progress: watch::Sender::new(()),
+            change_published_signal: watch::Sender::new(()),
         });
         let auditor = Arc::new(CancellationAuditor {
             dependencies: Arc::clone(&engine),
-            state: Arc::clone(&state),
+            shared_book: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
         });
         let renderer =
             Arc::new(InstructionRenderer { dependencies: Arc::clone(&engine), reconciler: Arc::clone(&reconciler) });
         let queries = Arc::new(InstructionQueries {
             dependencies: Arc::clone(&engine),
-            state: Arc::clone(&state),
+            shared_book: Arc::clone(&state),
             publisher: Arc::clone(&publisher),
             auditor: Arc::clone(&auditor),
             renderer: Arc::clone(&renderer),
         });
         let parser = Arc::new(RequestParser {
             dependencies: Arc::clone(&engine),
-            references: ReferenceResolver::new(&engine.journal, &engine.settlement_lookup),
+            reference_resolver: ReferenceResolver::new(&engine.journal, &engine.settlement_lookup),
         });
         let intake = Arc::new(InstructionIntake {
             dependencies: Arc::clone(&engine),
-            state: Arc::clone(&state),
+            shared_book: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
             renderer: Arc::clone(&renderer),
             queries: Arc::clone(&queries),
@@ -108,39 +108,39 @@ impl InstructionService {
         });
         let changes = Arc::new(ChangeProcessor {
             dependencies: Arc::clone(&engine),
-            state: Arc::clone(&state),
+            shared_book: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
             renderer,
             queries: Arc::clone(&queries),
             parser,
-            locks: RefCountedMap::default(),
+            instruction_locks: RefCountedMap::default(),
         });
         let files = Arc::new(FileChangeProcessor {
             dependencies: Arc::clone(&engine),
-            state: Arc::clone(&state),
+            shared_book: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
             publisher: Arc::clone(&publisher),
             queries: Arc::clone(&queries),
         });
         let executor = Arc::new(AttemptExecutor {
             dependencies: Arc::clone(&engine),
-            state: Arc::clone(&state),
+            shared_book: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
         });
         let netter = Arc::new(NettingTask {
             dependencies: Arc::clone(&engine),
-            state: Arc::clone(&state),
+            shared_book: Arc::clone(&state),
             executor: Arc::clone(&executor),
         });
         let scheduler = Arc::new(Scheduler {
             dependencies: Arc::clone(&engine),
-            state: Arc::clone(&state),
+            shared_book: Arc::clone(&state),
             reconciler: Arc::clone(&reconciler),
             executor,
         });
         Arc::new(Self {
             dependencies: engine,
-            state,
+            shared_book: state,
             reconciler,
             publisher,
             auditor,

@@ -15,7 +15,7 @@ use trades::CalendarDay;
 
 const DAY_MS: u64 = 86_400_000;
 /// The day number of 1 January 1970 in `chrono`, which counts days from the start of the Common Era.
-const UNIX_EPOCH_DAY: i32 = 719_163;
+const UNIX_EPOCH_DAYS_FROM_CE: i32 = 719_163;
 
 /// A calendar date, stored as days since 1 January 1970.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -34,7 +34,7 @@ impl SettlementDate {
     }
 
     fn from_naive(date: NaiveDate) -> Self {
-        Self(u32::try_from(date.num_days_from_ce() - UNIX_EPOCH_DAY).unwrap_or_default())
+        Self(u32::try_from(date.num_days_from_ce() - UNIX_EPOCH_DAYS_FROM_CE).unwrap_or_default())
     }
 }
 
@@ -50,7 +50,7 @@ impl FromStr for SettlementDate {
 
 impl fmt::Display for SettlementDate {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let number = i32::try_from(self.0).ok().and_then(|days| days.checked_add(UNIX_EPOCH_DAY));
+        let number = i32::try_from(self.0).ok().and_then(|days| days.checked_add(UNIX_EPOCH_DAYS_FROM_CE));
         number.and_then(NaiveDate::from_num_days_from_ce_opt).unwrap_or(NaiveDate::MAX).fmt(formatter)
     }
 }
@@ -142,7 +142,7 @@ impl From<SettlementDate> for CalendarDay {
     }
 }
 
-impl trades::BusinessZone for DeskTimeZone {
+impl trades::BusinessTimeZone for DeskTimeZone {
     fn day_at(&self, unix_millis: u64) -> CalendarDay {
         self.date_at(LogTime::from_unix_millis(unix_millis)).into()
     }

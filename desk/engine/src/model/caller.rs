@@ -14,10 +14,10 @@ use crate::model::visibility::Visibility;
 /// The sender of instructions. If a method returns an error, the instruction fails with that error and has no effect.
 pub trait Caller: Send + Sync + Debug + 'static {
     /// Records an instruction before it is executed. `index` is its index in the request, or its line in the file.
-    fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem>;
+    fn record_instruction_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem>;
 
     /// Records that an instruction is about to be queued or changed.
-    fn record_change(&self, subject: &str, value: serde_json::Value) -> Result<(), Problem>;
+    fn record_requested_change(&self, subject: &str, value: serde_json::Value) -> Result<(), Problem>;
 
     /// Records for auditing that a request to queue an instruction failed, or that its outcome is unknown.
     fn record_refusal(&self, request: &QueuedRequest, error: &EngineError);
@@ -41,7 +41,12 @@ pub trait Caller: Send + Sync + Debug + 'static {
     fn check_may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem>;
 
     /// Records the result of an instruction for auditing.
-    fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>);
+    fn record_instruction_result(
+        &self,
+        index: usize,
+        instruction: &Instruction,
+        result: Result<TransactionId, &EngineError>,
+    );
 }
 
 /// A caller with exclusive use of the engine and its keys. It has every permission, and nothing is recorded.
@@ -57,7 +62,7 @@ impl Caller for UnrestrictedCaller {
         "owner"
     }
 
-    fn record_change(&self, _subject: &str, _value: serde_json::Value) -> Result<(), Problem> {
+    fn record_requested_change(&self, _subject: &str, _value: serde_json::Value) -> Result<(), Problem> {
         Ok(())
     }
 
@@ -67,7 +72,7 @@ impl Caller for UnrestrictedCaller {
         Visibility::ALL
     }
 
-    fn record_start(&self, _index: usize, _instruction: &Instruction) -> Result<(), Problem> {
+    fn record_instruction_start(&self, _index: usize, _instruction: &Instruction) -> Result<(), Problem> {
         Ok(())
     }
 
@@ -83,5 +88,11 @@ impl Caller for UnrestrictedCaller {
         Ok(())
     }
 
-    fn record_end(&self, _index: usize, _instruction: &Instruction, _result: Result<TransactionId, &EngineError>) {}
+    fn record_instruction_result(
+        &self,
+        _index: usize,
+        _instruction: &Instruction,
+        _result: Result<TransactionId, &EngineError>,
+    ) {
+    }
 }

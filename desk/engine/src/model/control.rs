@@ -32,11 +32,11 @@ pub enum HoldPrivilege {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) enum HoldSource {
     /// The hold was placed by an explicit hold request.
-    Request,
+    ExplicitRequest,
     /// The instruction was submitted on hold.
-    Submission,
+    SubmittedOnHold,
     /// The hold was placed by a file line. A later file can release only this kind of hold.
-    File,
+    TradeFile,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -65,10 +65,10 @@ pub(crate) struct PermittedTerms {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct ControlState {
+pub(crate) struct SettlementControlState {
     pub(crate) cancelled_by: Option<String>,
     pub(crate) holds: BTreeMap<HoldPrivilege, Hold>,
-    pub(crate) terms: Option<PermittedTerms>,
+    pub(crate) permitted_terms: Option<PermittedTerms>,
 }
 
 /// Why a reference must not settle.
@@ -92,11 +92,11 @@ impl BlockingReason {
     }
 }
 
-impl ControlState {
+impl SettlementControlState {
     /// Returns the reason why an instruction with this terms digest must not settle, if any. `digest` is `None` for an
     /// immediate instruction.
     pub(crate) fn blocking_reason(&self, digest: Option<[u8; 32]>) -> Option<BlockingReason> {
-        let terms = self.terms.as_ref();
+        let terms = self.permitted_terms.as_ref();
         let has_other_terms = terms.is_some_and(|terms| Some(terms.digest) != digest);
         let stops = [
             (self.cancelled_by.is_some(), BlockingReason::Cancelled),
@@ -120,11 +120,11 @@ impl ControlState {
         self.cancelled_by = self.cancelled_by.or_else(|| other.cancelled_by.clone());
         for (level, hold) in &other.holds {
             let merged_hold = self.holds.entry(*level).or_insert_with(|| hold.clone());
-            if merged_hold.source == HoldSource::File && hold.source != HoldSource::File {
+            if merged_hold.source == HoldSource::TradeFile && hold.source != HoldSource::TradeFile {
                 merged_hold.clone_from(hold);
             }
         }
-        self.terms = match (self.terms, other.terms.clone()) {
+        self.permitted_terms = match (self.permitted_terms, other.permitted_terms.clone()) {
             (Some(own), Some(other)) => {
                 let (mut later, earlier) =
                     if other.amendment_count > own.amendment_count { (other, own) } else { (own, other) };
@@ -150,10 +150,10 @@ impl ControlState {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ControlChain {
     /// The revision id of each change recorded on the ledger for the reference, oldest first.
-    pub(crate) revisions: Vec<u64>,
+    pub(crate) revision_ids: Vec<u64>,
     /// The journal position of the newest change recorded on the ledger for the reference.
-    pub(crate) newest_position: u64,
-    pub(crate) control: ControlState,
+    pub(crate) newest_journal_position: u64,
+    pub(crate) control_state: SettlementControlState,
     /// The sequence number under which the reference's next change must be recorded on the ledger.
     pub(crate) next_sequence_number: u64,
 }
@@ -168,52 +168,53 @@ impl ControlChain {
         &mut self,
         position: u64,
         revision: u64,
-        control: &ControlState,
+        control: &SettlementControlState,
         last_seen_position: Option<u64>,
     ) {
         let is_concurrent =
-            last_seen_position.is_some_and(|last_seen_position| last_seen_position < self.newest_position);
-        let previous_state = std::mem::take(&mut self.control);
+            last_seen_position.is_some_and(|last_seen_position| last_seen_position < self.newest_journal_position);
+        let previous_state = std::mem::take(&mut self.control_state);
         let retained_state = if is_concurrent {
             previous_state
         } else {
-            ControlState { cancelled_by: previous_state.cancelled_by, ..ControlState::default() }
+            SettlementControlState { cancelled_by: previous_state.cancelled_by, ..SettlementControlState::default() }
         };
-        (self.newest_position, self.control) = (position, control.clone().merge(&retained_state));
-        self.revisions.push(revision);
-        if self.control != *control {
+        (self.newest_journal_position, self.control_state) = (position, control.clone().merge(&retained_state));
+        self.revision_ids.push(revision);
+        if self.control_state != *control {
             // Add a second revision, because the merged state is also new to the desk that published this change.
-            self.revisions.push(!revision);
+            self.revision_ids.push(!revision);
         }
     }
 }
 
 /// One desk's local copy of a reference's holds, approval and cancellation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct ControlReplica {
-    pub(crate) control: ControlState,
+pub(crate) struct LocalControlState {
+    pub(crate) control_state: SettlementControlState,
     /// The last revision id seen on the ledger, followed by the ids of all later local changes. Any of the local
     /// changes may already have been published.
-    revisions: Vec<u64>,
+    revision_ids: Vec<u64>,
     /// Whether the latest local revision may be missing from the ledger.
-    pub(crate) is_pending: bool,
+    pub(crate) has_unpublished_revision: bool,
     /// The journal position of the newest on-ledger change that this process has merged. It is not stored, because
     /// positions are reused after a restore.
     #[borsh(skip)]
-    merged_position: u64,
+    last_merged_journal_position: u64,
 }
 
-impl ControlReplica {
+impl LocalControlState {
     pub(crate) fn revision(&self) -> Option<u64> {
-        self.revisions.last().copied()
+        self.revision_ids.last().copied()
     }
 
     /// Places a hold. A hold from a trade file does not replace a manual hold, because a later file could then release
     /// it.
     pub(crate) fn place_hold(&mut self, level: HoldPrivilege, hold: Hold, now: LogTime) {
         let state_with_hold =
-            ControlState { holds: [(level, hold)].into(), ..ControlState::default() }.merge(&self.control);
-        if std::mem::replace(&mut self.control, state_with_hold) != self.control
+            SettlementControlState { holds: [(level, hold)].into(), ..SettlementControlState::default() }
+                .merge(&self.control_state);
+        if std::mem::replace(&mut self.control_state, state_with_hold) != self.control_state
             || !is_injected(InjectedBug::RepeatedHoldNotPublished)
         {
             self.add_revision(now);
@@ -223,32 +224,36 @@ impl ControlReplica {
     /// Records that this desk has changed the reference's holds, approval or cancellation, so that the change gets
     /// published on the ledger.
     pub(crate) fn add_revision(&mut self, now: LogTime) {
-        let hash = blake3::hash(&canonical_bytes(&(&self.revisions, now, &self.control)));
-        self.revisions.extend(hash.as_bytes().first_chunk().copied().map(u64::from_le_bytes));
-        self.is_pending = true;
+        let hash = blake3::hash(&canonical_bytes(&(&self.revision_ids, now, &self.control_state)));
+        self.revision_ids.extend(hash.as_bytes().first_chunk().copied().map(u64::from_le_bytes));
+        self.has_unpublished_revision = true;
     }
 
     /// Merges the holds, approvals and cancellation recorded on the ledger into this replica. `chain` is ignored if a
     /// newer version has already been merged.
     pub(crate) fn merge(&mut self, chain: &ControlChain, now: LogTime) {
-        if chain.newest_position < self.merged_position {
+        if chain.newest_journal_position < self.last_merged_journal_position {
             return;
         }
-        self.merged_position = chain.newest_position;
-        let Some(newest) = chain.revisions.last().copied() else {
-            self.is_pending = !self.revisions.is_empty();
+        self.last_merged_journal_position = chain.newest_journal_position;
+        let Some(newest) = chain.revision_ids.last().copied() else {
+            self.has_unpublished_revision = !self.revision_ids.is_empty();
             return;
         };
-        if let Some(index) = self.revisions.iter().position(|revision| *revision == newest) {
-            self.revisions.drain(..index);
-            self.is_pending = self.revisions.len() > 1;
+        if let Some(index) = self.revision_ids.iter().position(|revision| *revision == newest) {
+            self.revision_ids.drain(..index);
+            self.has_unpublished_revision = self.revision_ids.len() > 1;
             return;
         }
-        let is_superseded = self.revision().is_none_or(|own| chain.revisions.contains(&own));
-        let needs_marker = self.is_pending && !is_superseded && !self.control.holds.is_empty();
-        self.control = if is_superseded { chain.control.clone() } else { chain.control.clone().merge(&self.control) };
-        (self.revisions, self.is_pending) = (vec![newest], false);
-        if needs_marker || self.control != chain.control {
+        let is_superseded = self.revision().is_none_or(|own| chain.revision_ids.contains(&own));
+        let needs_marker = self.has_unpublished_revision && !is_superseded && !self.control_state.holds.is_empty();
+        self.control_state = if is_superseded {
+            chain.control_state.clone()
+        } else {
+            chain.control_state.clone().merge(&self.control_state)
+        };
+        (self.revision_ids, self.has_unpublished_revision) = (vec![newest], false);
+        if needs_marker || self.control_state != chain.control_state {
             self.add_revision(now);
         }
     }
@@ -261,7 +266,7 @@ mod tests {
     /// Runs a script of `desk:action` steps, such as `a:hold`, on three desks. Returns whether the reference is on hold
     /// after desks `a` and `b` have synchronised.
     fn is_on_hold_after(steps: &str) -> bool {
-        let (mut desks, mut chain) = (<[ControlReplica; 3]>::default(), ControlChain::default());
+        let (mut desks, mut chain) = (<[LocalControlState; 3]>::default(), ControlChain::default());
         for (time, step) in (0..).zip(steps.split(' ').chain(["a:sync", "b:sync", "a:sync"])) {
             let (first, now) = (desks[0].clone(), LogTime::from_unix_millis(time));
             let desk = &mut desks[usize::from(step.as_bytes()[0] - b'a')];
@@ -273,23 +278,23 @@ mod tests {
                     if mode == "sync" {
                         desk.merge(&chain, now);
                     }
-                    if let Some(revision) = desk.revision().filter(|_| desk.is_pending) {
-                        chain.push(time, revision, &desk.control, Some(desk.merged_position));
+                    if let Some(revision) = desk.revision().filter(|_| desk.has_unpublished_revision) {
+                        chain.push(time, revision, &desk.control_state, Some(desk.last_merged_journal_position));
                     }
                 }
                 "hold" => desk.place_hold(
                     HoldPrivilege::Party,
-                    Hold { placed_by: String::new(), source: HoldSource::Request },
+                    Hold { placed_by: String::new(), source: HoldSource::ExplicitRequest },
                     now,
                 ),
                 _release => {
-                    desk.control.holds.clear();
+                    desk.control_state.holds.clear();
                     desk.add_revision(now);
                 }
             }
         }
-        assert_eq!(desks[0].control, desks[1].control, "{steps}");
-        !chain.control.holds.is_empty()
+        assert_eq!(desks[0].control_state, desks[1].control_state, "{steps}");
+        !chain.control_state.holds.is_empty()
     }
 
     #[test]

@@ -12,7 +12,7 @@ use ledger::identifier::canonical_bytes;
 
 use crate::model::record::SettlementRecord;
 
-const TAG_DIGITS: usize = 20;
+const CURSOR_TAG_DIGITS: usize = 20;
 const START_CURSOR_TEXT: &str = "start";
 
 /// A cursor into the journal's events.
@@ -31,13 +31,13 @@ pub enum JournalCursor {
     BetweenEvents(u64, u64),
     /// A bare journal position, as issued by earlier releases. It does not identify the ledger history to which it
     /// belongs.
-    Untagged(u64),
+    LegacyPosition(u64),
 }
 
 impl JournalCursor {
     /// Returns the cursor just after a record's event.
     pub fn from_record(record: &SettlementRecord) -> Self {
-        Self::AfterEvent(record.position, event_tag(record))
+        Self::AfterEvent(record.journal_position, cursor_tag_for_event(record))
     }
 
     /// Returns the journal position after which reading resumes, or `None` for the start.
@@ -47,19 +47,19 @@ impl JournalCursor {
             Self::AfterEvent(position, _)
             | Self::AfterPage(position, _)
             | Self::BetweenEvents(position, _)
-            | Self::Untagged(position) => Some(position),
+            | Self::LegacyPosition(position) => Some(position),
         }
     }
 }
 
-pub(crate) fn event_tag(record: &SettlementRecord) -> u64 {
+pub(crate) fn cursor_tag_for_event(record: &SettlementRecord) -> u64 {
     // Include the time in the hash, to distinguish a transaction that was resubmitted after a restore. Proposals omit
     // the time, because a proposal imported from the ledger's state has none.
-    let time = (record.event != EventKind::Proposed).then_some(record.time);
-    hash_to_tag(&canonical_bytes(&(record.transaction, time)))
+    let time = (record.event_kind != EventKind::Proposed).then_some(record.time);
+    hash_to_cursor_tag(&canonical_bytes(&(record.transaction, time)))
 }
 
-pub(crate) fn hash_to_tag(bytes: &[u8]) -> u64 {
+pub(crate) fn hash_to_cursor_tag(bytes: &[u8]) -> u64 {
     blake3::hash(bytes).as_bytes().first_chunk().copied().map(u64::from_le_bytes).unwrap_or_default()
 }
 
@@ -67,12 +67,12 @@ impl Display for JournalCursor {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (position, kind, tag) = match *self {
             Self::Start => return formatter.write_str(START_CURSOR_TEXT),
-            Self::Untagged(position) => return position.fmt(formatter),
+            Self::LegacyPosition(position) => return position.fmt(formatter),
             Self::AfterEvent(position, tag) => (position, 1, tag),
             Self::AfterPage(position, tag) => (position, 2, tag),
             Self::BetweenEvents(position, tag) => (position, 3, tag),
         };
-        write!(formatter, "{}{tag:0TAG_DIGITS$}", u128::from(position) * 10 + kind)
+        write!(formatter, "{}{tag:0CURSOR_TAG_DIGITS$}", u128::from(position) * 10 + kind)
     }
 }
 
@@ -82,7 +82,7 @@ impl FromStr for JournalCursor {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
         let parse_tagged = || {
-            let (head, tag) = text.split_at_checked(text.len().checked_sub(TAG_DIGITS)?)?;
+            let (head, tag) = text.split_at_checked(text.len().checked_sub(CURSOR_TAG_DIGITS)?)?;
             let (head, tag) = (head.parse::<u128>().ok()?, tag.parse().ok()?);
             let position = u64::try_from(head / 10).ok()?;
             match head % 10 {
@@ -94,7 +94,7 @@ impl FromStr for JournalCursor {
         };
         let read = match text {
             START_CURSOR_TEXT => Some(Self::Start),
-            _ => text.parse().ok().map(Self::Untagged).or_else(parse_tagged),
+            _ => text.parse().ok().map(Self::LegacyPosition).or_else(parse_tagged),
         };
         read.ok_or("is not a valid cursor: send `start`, or a `position` string exactly as the desk returned it")
     }
@@ -102,14 +102,14 @@ impl FromStr for JournalCursor {
 
 #[cfg(test)]
 mod tests {
-    use super::JournalCursor::{self, AfterEvent, AfterPage, BetweenEvents, Start, Untagged};
+    use super::JournalCursor::{self, AfterEvent, AfterPage, BetweenEvents, LegacyPosition, Start};
 
     #[test]
     fn cursors_round_trip_through_text_and_increase_numerically() {
         for position in [
             Start,
-            Untagged(0),
-            Untagged(u64::MAX),
+            LegacyPosition(0),
+            LegacyPosition(u64::MAX),
             AfterEvent(0, 0),
             AfterPage(7, 1),
             BetweenEvents(u64::MAX, u64::MAX),

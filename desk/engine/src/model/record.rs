@@ -68,9 +68,9 @@ impl From<&Head> for EventTime {
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SettlementRecord {
     /// The event's position: its transaction's log position, followed by 16 bits for its index in the transaction.
-    pub position: u64,
+    pub journal_position: u64,
     /// The kind of the event.
-    pub event: EventKind,
+    pub event_kind: EventKind,
     /// The transaction of the event.
     pub transaction: TransactionId,
     /// The transaction's batch, or 0 if the batch was pruned and the record was built from the ledger's state.
@@ -78,7 +78,7 @@ pub struct SettlementRecord {
     /// The batch's log time, or an upper bound if the batch is unknown.
     pub time: LogTime,
     /// The terms of a swap, or of a netted payment.
-    pub terms: Option<TermsId>,
+    pub terms_id: Option<TermsId>,
     /// The payments of the settlement.
     pub legs: Vec<Leg>,
     /// The nonce of the terms.
@@ -96,7 +96,7 @@ impl SettlementRecord {
 
     /// Returns the log position of the event's transaction.
     pub const fn sequence(&self) -> Sequence {
-        Sequence::new(self.position >> EVENT_INDEX_BITS)
+        Sequence::new(self.journal_position >> EVENT_INDEX_BITS)
     }
 
     /// Whether the record was built from the ledger's state, so that its batch and exact time are unknown.
@@ -122,7 +122,7 @@ impl SettlementRecord {
 
     /// Returns the record that results from applying `event` to `before`, or `None` if the legs are unknown or the
     /// event changes nothing.
-    pub(crate) fn after_event(before: Option<Self>, event: &SettlementEvent, event_time: EventTime) -> Option<Self> {
+    pub(crate) fn apply_event(before: Option<Self>, event: &SettlementEvent, event_time: EventTime) -> Option<Self> {
         let netted_payment = as_netted_payment(event).filter(|_| before.is_none());
         let event = netted_payment.as_ref().unwrap_or(event);
         let (legs, nonce, mut allocations, mut references) = match before {
@@ -142,12 +142,12 @@ impl SettlementRecord {
         }
         references.extend(event.references.iter().map(|(party, reference)| (*party, reference.clone(), event.kind)));
         Some(Self {
-            position: Self::event_position(event),
-            event: event.kind,
+            journal_position: Self::event_position(event),
+            event_kind: event.kind,
             transaction: event.transaction,
             batch: event_time.batch,
             time: event_time.log_time,
-            terms: event.terms,
+            terms_id: event.terms,
             legs,
             nonce,
             allocations,
@@ -157,7 +157,7 @@ impl SettlementRecord {
 
     /// Returns the settlement's status after this event.
     pub const fn status(&self) -> SettlementStatus {
-        match self.event {
+        match self.event_kind {
             EventKind::Paid | EventKind::Issued | EventKind::Settled => SettlementStatus::Settled,
             _ if !self.allocations.is_empty() => SettlementStatus::Open,
             EventKind::Proposed => SettlementStatus::Unknown,
@@ -194,11 +194,11 @@ impl SettlementRecord {
     pub(crate) fn is_initiated_by(&self, party: &Party, reference: &SettlementReference) -> bool {
         let stored_reference =
             self.find_reference(party, reference).map_or(reference, |(stored_reference, _)| stored_reference);
-        self.terms.is_some() && Terms::referenced(Vec::new(), party, stored_reference).nonce == self.nonce
+        self.terms_id.is_some() && Terms::referenced(Vec::new(), party, stored_reference).nonce == self.nonce
     }
 
     /// Returns the kind of event in which `party` used this reference, or a look-alike spelling of it.
-    pub(crate) fn event_with_reference(&self, party: &Party, reference: &SettlementReference) -> Option<EventKind> {
+    pub(crate) fn event_kind_for_reference(&self, party: &Party, reference: &SettlementReference) -> Option<EventKind> {
         self.find_reference(party, reference).map(|(_, kind)| kind)
     }
 

@@ -54,13 +54,21 @@ impl WrittenTerms {
 
     pub(crate) fn from_line(order: &LineOperation) -> Self {
         let (action, party, counterparty, deliver, receive) = match order {
-            LineOperation::Instruction(it) => {
-                (it.action, Some(&it.party), it.counterparty.as_ref(), it.deliver.as_ref(), it.receive.as_ref())
-            }
-            LineOperation::Trade(it) => {
-                ("trade", Some(&it.party), Some(&it.counterparty), Some(&it.deliver), Some(&it.receive))
-            }
-            LineOperation::ReceiveFreeOfPayment { party, counterparty, receive } => {
+            LineOperation::Instruction(it) => (
+                it.action,
+                Some(&it.party),
+                it.counterparty.as_ref(),
+                it.amount_to_deliver.as_ref(),
+                it.amount_to_receive.as_ref(),
+            ),
+            LineOperation::Trade(it) => (
+                "trade",
+                Some(&it.party),
+                Some(&it.counterparty),
+                Some(&it.amount_to_deliver),
+                Some(&it.amount_to_receive),
+            ),
+            LineOperation::ReceiveFreeOfPayment { party, counterparty, amount_to_receive: receive } => {
                 ("receive", Some(party), Some(counterparty), None, Some(receive))
             }
             LineOperation::Cancellation { party } => ("cancel", party.as_ref(), None, None, None),

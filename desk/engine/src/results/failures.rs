@@ -131,9 +131,9 @@ pub(super) struct FailedInstruction<'a> {
     pub(super) terms: WrittenTerms,
     pub(super) error: &'a EngineError,
     /// The file id and line number, if a file line failed.
-    pub(super) file_line: Option<(u64, u64)>,
+    pub(super) file_id_and_line_number: Option<(u64, u64)>,
     /// The journal's last batch before the failure. Settlements up to this batch predate the failure.
-    pub(super) batch: u64,
+    pub(super) last_batch_before_failure: u64,
 }
 
 #[derive(Debug)]
@@ -148,7 +148,7 @@ pub(super) struct NewFailure {
 struct FailureRow {
     id: u64,
     sender_visibility: Option<String>,
-    batch: u64,
+    last_batch_before_failure: u64,
     view: FailureView,
 }
 
@@ -162,8 +162,8 @@ impl ResultStore {
                 reference,
                 terms,
                 error,
-                file_line: None,
-                batch: self.engine.follower().last_written_batch(),
+                file_id_and_line_number: None,
+                last_batch_before_failure: self.engine.follower().last_written_batch(),
             },
         );
     }
@@ -177,8 +177,8 @@ impl ResultStore {
                 reference,
                 terms,
                 error,
-                file_line: None,
-                batch: self.engine.follower().last_written_batch(),
+                file_id_and_line_number: None,
+                last_batch_before_failure: self.engine.follower().last_written_batch(),
             },
         );
     }
@@ -186,7 +186,13 @@ impl ResultStore {
     pub(super) fn record_failed_instruction(
         &self,
         owner: &RequestSender,
-        FailedInstruction { reference, terms, error, file_line, batch }: FailedInstruction<'_>,
+        FailedInstruction {
+            reference,
+            terms,
+            error,
+            file_id_and_line_number: file_line,
+            last_batch_before_failure: batch,
+        }: FailedInstruction<'_>,
     ) {
         let (id, names, audience) = (self.next_id(), self.engine.names(), encode_visibility(&owner.visibility));
         let (reference, problem) = (reference.map(truncate_text), PastProblem::from(error));
@@ -215,7 +221,7 @@ impl ResultStore {
             return;
         }
         unwritten.push(NewFailure {
-            row: FailureRow { id, sender_visibility: audience, batch, view },
+            row: FailureRow { id, sender_visibility: audience, last_batch_before_failure: batch, view },
             deduplication_key: subject,
             search_keys,
             file_id: file,
@@ -231,7 +237,7 @@ impl ResultStore {
             let (unwritten, oldest) = (std::sync::Arc::clone(&self.unwritten_failures), self.oldest_retained_id());
             drop(self.run(move |connection| {
                 let buffered_failures = std::mem::take(&mut *unwritten.lock());
-                buffered_failures.into_iter().try_for_each(|failure| insert(connection, failure))?;
+                buffered_failures.into_iter().try_for_each(|failure| insert_failure(connection, failure))?;
                 prune(connection, oldest)
             }));
         }
@@ -271,7 +277,7 @@ impl ResultStore {
     ///
     /// # Errors
     /// Fails if the caller may not see the failure, `permit` refuses it, or the database fails.
-    pub async fn dismiss(
+    pub async fn dismiss_failure(
         &self,
         caller: &RequestSender,
         id: u64,
@@ -371,13 +377,13 @@ impl ResultStore {
 
     async fn is_resolved(
         &self,
-        FailureRow { id, sender_visibility: audience, batch, view }: &FailureRow,
+        FailureRow { id, sender_visibility: audience, last_batch_before_failure: batch, view }: &FailureRow,
     ) -> Result<bool, Problem> {
         let reference = view.reference.as_deref().and_then(|text| parse_reference_forms("reference", text).ok());
         // Never resolve a failure with one of these errors. Its reference belongs to another instruction, so a
         // settlement under that reference is unrelated.
-        let Some(reference) =
-            reference.filter(|_| ![codes::REFERENCE_TAKEN, codes::INSTRUCTION_ENDED].contains(&view.problem.code))
+        let Some(reference) = reference
+            .filter(|_| ![codes::REFERENCE_ALREADY_USED, codes::INSTRUCTION_ENDED].contains(&view.problem.code))
         else {
             return Ok(false);
         };
@@ -433,11 +439,11 @@ fn failure_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<FailureRow> {
         view.state = FailureState::Resolved;
     }
     let (id, batch) = (row.get::<_, i64>(0)?.unsigned_abs(), row.get::<_, i64>(2)?.unsigned_abs());
-    Ok(FailureRow { id, sender_visibility: row.get(1)?, batch, view })
+    Ok(FailureRow { id, sender_visibility: row.get(1)?, last_batch_before_failure: batch, view })
 }
 
 /// Inserts a failure, replacing any open failure of the same instruction.
-fn insert(
+fn insert_failure(
     connection: &Connection,
     NewFailure { mut row, deduplication_key: subject, search_keys, file_id: file }: NewFailure,
 ) -> rusqlite::Result<()> {
@@ -451,7 +457,8 @@ fn insert(
         None => drop(connection.prepare_cached("UPDATE totals SET failures = failures + 1")?.execute([])?),
     }
     let reference = normalise_for_search(row.view.reference.as_deref().unwrap_or_default());
-    let (id, batch, content) = (to_sql_integer(row.id), to_sql_integer(row.batch), to_json(&row.view));
+    let (id, batch, content) =
+        (to_sql_integer(row.id), to_sql_integer(row.last_batch_before_failure), to_json(&row.view));
     connection
         .prepare_cached("INSERT INTO failures VALUES (?, ?, ?, 'open', ?, ?, ?, ?, ?)")?
         .execute(params![

@@ -24,7 +24,7 @@ const FILES_MAX: i64 = 10_000;
 /// The maximum total size of all stored line results and response files.
 const TOTAL_BYTES_MAX: i64 = 1024 * 1024 * 1024;
 /// How long a refused or interrupted file is flagged as needing attention.
-const ATTENTION_PERIOD_MS: u64 = 24 * 3_600 * 1_000;
+const NEEDS_ATTENTION_PERIOD_MS: u64 = 24 * 3_600 * 1_000;
 
 /// A file is `running` while it is processed, and `done` once every line has a result. It is `interrupted` if the
 /// client disconnected or the desk stopped, and should then be resubmitted. It is `refused` if no line was executed.
@@ -124,7 +124,7 @@ pub struct QueuedKey {
 impl From<&LineReport> for LineResult {
     fn from(report: &LineReport) -> Self {
         Self {
-            line: report.line,
+            line: report.line_number,
             reference: report.reference.as_deref().map(truncate_text),
             understood: report.description.clone(),
             status: report.status_name().to_owned(),
@@ -132,7 +132,7 @@ impl From<&LineReport> for LineResult {
                 .instruction
                 .as_ref()
                 .map(|it| QueuedKey { party: it.party.clone(), reference: it.reference.clone() }),
-            local_only: report.local_only,
+            local_only: report.is_change_local_to_desk,
             position: report.settlement.as_ref().map(|settlement| settlement.position.clone()),
             warnings: report.warnings.clone(),
             problem: report.error.as_ref().map(PastProblem::from),
@@ -146,7 +146,7 @@ pub struct LineResultPage {
     /// The results as originally reported.
     pub lines: Vec<LineResult>,
     /// The line after which the next page begins, if there is one.
-    pub next_after_line: Option<u64>,
+    pub next_page_cursor: Option<u64>,
 }
 
 /// A search filter for submitted trade files. A file must match every condition that is set.
@@ -227,12 +227,12 @@ impl ResultStore {
                     // End the page only where the line number changes, because several messages may start on the same
                     // line and must stay together.
                     if let Some(last) = lines.last().map(|last| last.line).filter(|last| lines.len() >= limit && *last != line.line) {
-                        return Ok(LineResultPage { lines, next_after_line: Some(last) });
+                        return Ok(LineResultPage { lines, next_page_cursor: Some(last) });
                     }
                     lines.push(line);
                 }
             }
-            Ok(LineResultPage { lines, next_after_line: None })
+            Ok(LineResultPage { lines, next_page_cursor: None })
         })
         .await
     }
@@ -279,8 +279,9 @@ impl ResultStore {
             encode_visibility(&filter.visibility),
             filter.name.as_deref().map(normalise_for_search).unwrap_or_default(),
         );
-        let attention_since =
-            LogTime::from_unix_millis(self.engine.client().now().unix_millis().saturating_sub(ATTENTION_PERIOD_MS));
+        let attention_since = LogTime::from_unix_millis(
+            self.engine.client().now().unix_millis().saturating_sub(NEEDS_ATTENTION_PERIOD_MS),
+        );
         let bounds =
             [ids.start.max(self.oldest_retained_id()), ids.end, first_id_at(attention_since)].map(to_sql_integer);
         let attention = if filter.needs_attention {
@@ -294,7 +295,7 @@ impl ResultStore {
         );
         // Copy the ids of the running files before the query, so that a file that finishes meanwhile is not reported as
         // interrupted. A file is stored as done before its id is removed.
-        let running_file_ids = self.running_files.lock().clone();
+        let running_file_ids = self.running_file_ids.lock().clone();
         let read = move |connection: &Connection| {
             let mut statement = connection.prepare_cached(&query)?;
             let (mut rows, mut found) = (statement.query(params![bounds[0], bounds[1], name, bounds[2]])?, Vec::new());
@@ -315,7 +316,7 @@ impl ResultStore {
         for (id, mut file, has_failures, is_unfinished) in self.run(read).await? {
             if file.state == FileState::Running
                 && !running_file_ids.contains(&id)
-                && !self.running_files.lock().contains(&id)
+                && !self.running_file_ids.lock().contains(&id)
             {
                 file.state = FileState::Interrupted;
             }
@@ -337,7 +338,7 @@ fn file_row_id(file: &FileSummary) -> i64 {
 }
 
 /// Deletes a file's results, if they exist. The file's failures are retained.
-pub(super) fn remove(connection: &Connection, id: i64) -> rusqlite::Result<()> {
+pub(super) fn delete_file_results(connection: &Connection, id: i64) -> rusqlite::Result<()> {
     let removed_bytes =
         connection.query_row("DELETE FROM files WHERE id = ? RETURNING bytes", [id], |row| row.get::<_, i64>(0));
     if let Some(bytes) = removed_bytes.optional()? {
@@ -357,7 +358,7 @@ pub(super) fn prune(connection: &Connection, oldest: u64, running: &BTreeSet<u64
             connection.prepare_cached(query)?.query_row(values, |row| <(i64, bool)>::try_from(row)).optional()?;
         let Some((id, true)) = next else { return Ok(()) };
         if !running.contains(&id.unsigned_abs()) {
-            remove(connection, id)?;
+            delete_file_results(connection, id)?;
         }
         last_file_id = id;
     }

@@ -13,11 +13,11 @@ use rusqlite::{Connection, params};
 use seams::saturating;
 
 use super::failures::FailedInstruction;
-use super::files::{FileState, FileSummary, LineResult, prune, remove};
+use super::files::{FileState, FileSummary, LineResult, delete_file_results, prune};
 use super::terms::normalise_for_search;
 use super::{PastProblem, RequestSender, ResultStore, encode_visibility, to_json};
 use crate::base::sqlite::to_sql_integer;
-use crate::files::{FileFault, FileRun, LineReport};
+use crate::files::{FileFault, LineReport, TradeFileExecution};
 use crate::model::record::format_rfc3339;
 use crate::model::written_terms::truncate_text;
 
@@ -54,7 +54,7 @@ pub struct RecordedFile {
     pub media_type: String,
     /// The response's file extension: `csv` or `xml`.
     pub extension: &'static str,
-    /// The stream of reports and response bytes. It behaves like [`FileRun::reports`].
+    /// The stream of reports and response bytes. It behaves like [`TradeFileExecution::reports`].
     pub chunks: BoxStream<'static, Result<FileResultChunk, Problem>>,
 }
 
@@ -66,8 +66,8 @@ impl std::fmt::Debug for RecordedFile {
 
 impl ResultStore {
     /// Builds a file's response from its reports, and stores both. A dry run stores nothing.
-    pub fn record_file(self: &Arc<Self>, origin: FileOrigin, run: FileRun) -> RecordedFile {
-        let FileRun { line_count: lines, reports, response, plan, .. } = run;
+    pub fn record_file(self: &Arc<Self>, origin: FileOrigin, run: TradeFileExecution) -> RecordedFile {
+        let TradeFileExecution { line_count: lines, reports, response, plan, .. } = run;
         let (media_type, extension) = (response.media_type.clone(), response.extension);
         let recorder = (!plan.is_dry_run).then(|| {
             let summary = FileSummary {
@@ -76,7 +76,7 @@ impl ResultStore {
                 answer_type: Some(media_type.clone()),
                 ..self.new_file_summary(&origin, FileState::Running)
             };
-            self.running_files.lock().insert(origin.id);
+            self.running_file_ids.lock().insert(origin.id);
             drop(self.add_file(&origin, &summary));
             let (results, batch) = (Arc::clone(self), plan.start_batch);
             FileResultRecorder {
@@ -114,9 +114,9 @@ impl ResultStore {
     /// Records a file that was refused before any line was executed, without waiting for the disk.
     pub fn record_refusal(&self, origin: &FileOrigin, fault: &FileFault) {
         let problem = match fault {
-            FileFault::Failed(error) => PastProblem::from(error),
+            FileFault::ProcessingFailed(error) => PastProblem::from(error),
             FileFault::Ambiguous(_) => PastProblem {
-                code: codes::FILE_AMBIGUOUS,
+                code: codes::TRADE_FILE_AMBIGUOUS,
                 name: "FileAmbiguous".to_owned(),
                 detail: truncate_text(&fault.to_string()),
                 is_unknown: false,
@@ -153,9 +153,9 @@ impl ResultStore {
         let (id, audience, sender) =
             (to_sql_integer(origin.id), encode_visibility(&origin.sender.visibility), origin.sender.name.clone());
         let (name, content) = (origin.name.as_deref().map(normalise_for_search), to_json(summary));
-        let (oldest, running) = (self.oldest_retained_id(), self.running_files.lock().clone());
+        let (oldest, running) = (self.oldest_retained_id(), self.running_file_ids.lock().clone());
         self.run(move |connection| {
-            remove(connection, id)?;
+            delete_file_results(connection, id)?;
             connection.execute(
                 "INSERT INTO files VALUES (?, ?, ?, ?, 0, 0, ?)",
                 params![id, audience, sender, name, content],
@@ -190,10 +190,16 @@ impl FileResultRecorder {
             if let Some(error) = &report.error {
                 let (reference, terms) = report.written_terms.as_deref().cloned().unwrap_or_default();
                 let (reference, file_line) =
-                    (reference.as_deref().or(report.reference.as_deref()), Some((self.origin.id, report.line)));
+                    (reference.as_deref().or(report.reference.as_deref()), Some((self.origin.id, report.line_number)));
                 self.results.record_failed_instruction(
                     &self.origin.sender,
-                    FailedInstruction { reference, terms, error, file_line, batch: self.start_batch },
+                    FailedInstruction {
+                        reference,
+                        terms,
+                        error,
+                        file_id_and_line_number: file_line,
+                        last_batch_before_failure: self.start_batch,
+                    },
                 );
             }
         }
@@ -214,7 +220,7 @@ impl FileResultRecorder {
         let (id, number, is_truncated) =
             (to_sql_integer(self.origin.id), self.written_chunk_count, self.summary.is_cut);
         let (is_done, content) = (self.summary.state == FileState::Done, to_json(&self.summary));
-        let (oldest, running) = (self.results.oldest_retained_id(), self.results.running_files.lock().clone());
+        let (oldest, running) = (self.results.oldest_retained_id(), self.results.running_file_ids.lock().clone());
         self.written_chunk_count += 1;
         self.results.run(move |connection: &Connection| {
             let bytes = if is_truncated { 0 } else { saturating::to_i64(text.len() + response.len()) };
@@ -236,6 +242,6 @@ impl Drop for FileResultRecorder {
             self.summary.state = FileState::Interrupted;
             drop(self.flush());
         }
-        self.results.running_files.lock().remove(&self.origin.id);
+        self.results.running_file_ids.lock().remove(&self.origin.id);
     }
 }

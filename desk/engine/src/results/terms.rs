@@ -15,7 +15,7 @@ impl WrittenTerms {
             [
                 asset_search_key(names, asset),
                 number_search_key(number, ""),
-                number_search_key(number, &asset_key(names, asset)),
+                number_search_key(number, &canonical_asset_name(names, asset)),
             ]
         });
         parties.chain(amounts).collect()
@@ -30,18 +30,18 @@ pub(super) fn party_search_key(names: &NameRegistry, name: &str) -> String {
 }
 
 pub(super) fn asset_search_key(names: &NameRegistry, name: &str) -> String {
-    format!("\nasset {}\n", asset_key(names, name))
+    format!("\nasset {}\n", canonical_asset_name(names, name))
 }
 
 /// Builds the search key for an amount such as `1000.50` or `1000.50 USD`.
 pub(super) fn amount_search_key(names: &NameRegistry, text: &str) -> String {
     match names.split_amount("amount", text) {
-        Ok((number, asset)) => number_search_key(number, &asset_key(names, asset)),
+        Ok((number, asset)) => number_search_key(number, &canonical_asset_name(names, asset)),
         Err(_only_a_number) => number_search_key(text, ""),
     }
 }
 
-fn asset_key(names: &NameRegistry, name: &str) -> String {
+fn canonical_asset_name(names: &NameRegistry, name: &str) -> String {
     crate::files::resolve_asset(&names.address_book(), name.trim())
         .map_or_else(|_unknown| normalise_for_search(name), |asset| asset.to_string())
 }

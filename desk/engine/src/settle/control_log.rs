@@ -25,11 +25,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::direct::require_committed;
 use crate::base::error::EngineError;
 use crate::history::calendar::Calendar;
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::journal::Journal;
 use crate::history::lookup::SettlementLookup;
 use crate::history::names::NameRegistry;
-use crate::model::control::{ControlChain, ControlState, Hold, HoldPrivilege, HoldSource};
+use crate::model::control::{ControlChain, Hold, HoldPrivilege, HoldSource, SettlementControlState};
 use crate::model::marker::{add_marker, is_marker, marker_reference, single_use_key};
 use crate::model::record::SettlementRecord;
 
@@ -53,11 +53,11 @@ pub(crate) struct ControlLog {
     client: Client,
     names: Arc<NameRegistry>,
     journal: Arc<Journal>,
-    follower: Arc<Follower>,
+    follower: Arc<LedgerFollower>,
     lookup: Arc<SettlementLookup>,
     calendar: Arc<Calendar>,
-    marker_keys: Mutex<BTreeMap<Party, Arc<OnceCell<MarkerKey>>>>,
-    marker_searches: Mutex<BTreeMap<Party, Arc<ControlMarkerSearch>>>,
+    marker_keys_by_party: Mutex<BTreeMap<Party, Arc<OnceCell<MarkerKey>>>>,
+    marker_searches_by_party: Mutex<BTreeMap<Party, Arc<ControlMarkerSearch>>>,
     /// The start of the current lease. The journal contains everything that the ledger acknowledged before this
     /// instant.
     lease_started_at: Mutex<Option<Instant>>,
@@ -69,7 +69,7 @@ impl ControlLog {
         client: &Client,
         names: &Arc<NameRegistry>,
         journal: &Arc<Journal>,
-        follower: &Arc<Follower>,
+        follower: &Arc<LedgerFollower>,
         lookup: &Arc<SettlementLookup>,
         calendar: &Arc<Calendar>,
     ) -> Arc<Self> {
@@ -80,8 +80,8 @@ impl ControlLog {
             follower: Arc::clone(follower),
             lookup: Arc::clone(lookup),
             calendar: Arc::clone(calendar),
-            marker_keys: Mutex::default(),
-            marker_searches: Mutex::default(),
+            marker_keys_by_party: Mutex::default(),
+            marker_searches_by_party: Mutex::default(),
             lease_started_at: Mutex::default(),
             lease_use_signal: Notify::new(),
         })
@@ -137,15 +137,15 @@ impl ControlLog {
         let key = self.marker_key(party).await?;
         let (mut markers, mut next) = (BTreeMap::new(), Some(0));
         while let Some(number) = next {
-            let name = key.derive_name(&subject, number);
+            let name = key.derive_marker_name(&subject, number);
             if !has_gaps && !self.journal.marker_index().contains(&party, &name) {
                 break;
             }
             next = match Box::pin(self.lookup.find_with_pruning_status(party, party, &marker_reference(&name))).await? {
                 (Some(record), _) => {
                     let content = decrypt_marker(&key, &record)
-                        .unwrap_or_else(|| unreadable_marker_hold(subject, record.position));
-                    markers.insert(record.position, content);
+                        .unwrap_or_else(|| fallback_for_unreadable_marker(subject, record.journal_position));
+                    markers.insert(record.journal_position, content);
                     chain.next_sequence_number = number + 1;
                     Some(chain.next_sequence_number)
                 }
@@ -157,9 +157,9 @@ impl ControlLog {
         }
         // Apply the records in journal order instead of by sequence number, because the number of a pruned record can
         // be reused.
-        markers
-            .into_iter()
-            .for_each(|(position, it)| chain.push(position, it.revision, &it.control, it.last_seen_position));
+        markers.into_iter().for_each(|(position, it)| {
+            chain.push(position, it.revision, &it.control_state, it.last_seen_journal_position)
+        });
         Ok(chain)
     }
 
@@ -211,7 +211,7 @@ impl ControlLog {
     }
 
     async fn marker_key(&self, party: Party) -> Result<MarkerKey, Problem> {
-        let cell = Arc::clone(self.marker_keys.lock().entry(party).or_default());
+        let cell = Arc::clone(self.marker_keys_by_party.lock().entry(party).or_default());
         let find = || Box::pin(async { self.names.marker_secret(&party).await.map(MarkerKey) });
         cell.get_or_try_init(find).await.copied()
     }
@@ -227,12 +227,15 @@ fn decrypt_marker(key: &MarkerKey, record: &SettlementRecord) -> Option<MarkerCo
 
 /// Returns the content to assume for an on-ledger record whose format is unknown: a hold that only an administrator can
 /// release.
-fn unreadable_marker_hold(subject: NoteId, revision: u64) -> MarkerContent {
-    let hold = Hold { placed_by: "a desk of a newer version".to_owned(), source: HoldSource::Request };
+fn fallback_for_unreadable_marker(subject: NoteId, revision: u64) -> MarkerContent {
+    let hold = Hold { placed_by: "a desk of a newer version".to_owned(), source: HoldSource::ExplicitRequest };
     MarkerContent {
         reference_id: subject,
         revision,
-        control: ControlState { holds: [(HoldPrivilege::Administrator, hold)].into(), ..ControlState::default() },
-        last_seen_position: None,
+        control_state: SettlementControlState {
+            holds: [(HoldPrivilege::Administrator, hold)].into(),
+            ..SettlementControlState::default()
+        },
+        last_seen_journal_position: None,
     }
 }

@@ -15,7 +15,7 @@ use proto::Problem;
 use seams::sync::Mutex;
 
 use super::settings::SettlementRules;
-use crate::base::shared_read::SharedRead;
+use crate::base::shared_read::CoalescedRead;
 use crate::history::calendar::Calendar;
 use crate::history::journal::{Journal, JournalSearch, SettlementFilter};
 use crate::model::calendar::SettlementDate;
@@ -25,7 +25,7 @@ use crate::model::request::QUANTITY_MAX;
 /// The number of events read from the journal in one page.
 const EVENTS_PER_PAGE: usize = 1_024;
 
-type Account = (Party, AssetType);
+type PartyAssetPair = (Party, AssetType);
 
 /// A delivery that has not settled yet.
 #[derive(Debug, Clone, Copy)]
@@ -41,24 +41,24 @@ pub(crate) struct Delivery {
 pub(crate) struct DailyTotals {
     journal: Arc<Journal>,
     calendar: Arc<Calendar>,
-    in_flight_refresh: SharedRead<Result<(), Problem>>,
-    totals: Mutex<Totals>,
+    in_flight_refresh: CoalescedRead<Result<(), Problem>>,
+    delivery_totals: Mutex<DeliveryTotals>,
 }
 
 #[derive(Debug, Default)]
-struct Totals {
+struct DeliveryTotals {
     /// The start of the day that the totals cover.
     day_start: Option<LogTime>,
     journal_cursor: Option<u64>,
-    delivered_by_account: BTreeMap<Account, i128>,
+    delivered_units_by_account: BTreeMap<PartyAssetPair, i128>,
     /// The terms id and payer of each open proposal whose locked funds are already included in the delivered totals.
     open_proposals: BTreeSet<(TermsId, Party)>,
-    reservations: BTreeMap<NoteId, (Account, SettlementDate, i128)>,
-    reserved_sums: BTreeMap<(Account, SettlementDate), i128>,
+    reservations_by_reference: BTreeMap<NoteId, (PartyAssetPair, SettlementDate, i128)>,
+    reserved_units_by_account_and_date: BTreeMap<(PartyAssetPair, SettlementDate), i128>,
     /// The reservations of finished deliveries, which the next refresh from the journal removes. Each value is the
     /// `refresh_count` at the time of release, or `None` if the outcome is unknown and the amount must stay reserved
     /// until the next day.
-    released_reservations: BTreeMap<NoteId, Option<u64>>,
+    release_refresh_count_by_reference: BTreeMap<NoteId, Option<u64>>,
     refresh_count: u64,
 }
 
@@ -67,8 +67,8 @@ impl DailyTotals {
         Self {
             journal: Arc::clone(journal),
             calendar: Arc::clone(calendar),
-            in_flight_refresh: SharedRead::default(),
-            totals: Mutex::default(),
+            in_flight_refresh: CoalescedRead::default(),
+            delivery_totals: Mutex::default(),
         }
     }
 
@@ -77,31 +77,36 @@ impl DailyTotals {
         if rules.daily_approval_thresholds.is_empty() {
             Ok(())
         } else {
-            Box::pin(self.in_flight_refresh.fetch(self.read_events())).await
+            Box::pin(self.in_flight_refresh.fetch(self.update_from_journal())).await
         }
     }
 
     /// Adds a pending delivery to its payer's daily total, replacing any earlier reservation with the same reference.
     /// Returns whether the total for the delivery's business date then exceeds the approval threshold.
-    pub(crate) fn reserve(&self, rules: &SettlementRules, Delivery { reference, leg, date }: Delivery) -> bool {
+    pub(crate) fn reserve_and_check_threshold_exceeded(
+        &self,
+        rules: &SettlementRules,
+        Delivery { reference, leg, date }: Delivery,
+    ) -> bool {
         let (account, units, mut totals) =
-            ((leg.payer, leg.asset), leg.quantity.min(QUANTITY_MAX).minor_units(), self.totals.lock());
+            ((leg.payer, leg.asset), leg.quantity.min(QUANTITY_MAX).minor_units(), self.delivery_totals.lock());
         reference.iter().for_each(|reference| totals.remove_reservation(reference));
         let Some(threshold) = rules.daily_approval_thresholds.get(&leg.asset) else { return false };
         let day = self.calendar.first_business_day(date);
-        let sums_up_to_day = totals.reserved_sums.range((account, SettlementDate::default())..=(account, day));
+        let sums_up_to_day =
+            totals.reserved_units_by_account_and_date.range((account, SettlementDate::default())..=(account, day));
         let reserved_units: i128 = sums_up_to_day
             .filter(|((_, date), _)| self.calendar.first_business_day(Some(*date)) == day)
             .map(|(_, sum)| sum)
             .sum();
         let delivered_units =
-            totals.delivered_by_account.get(&account).filter(|_| day == self.calendar.first_business_day(None));
+            totals.delivered_units_by_account.get(&account).filter(|_| day == self.calendar.first_business_day(None));
         let total =
             (reserved_units + delivered_units.copied().unwrap_or_default()).saturating_add(leg.quantity.minor_units());
         if let Some(reference) = reference {
             let date = date.unwrap_or_default();
-            totals.reservations.insert(reference, (account, date, units));
-            *totals.reserved_sums.entry((account, date)).or_default() += units;
+            totals.reservations_by_reference.insert(reference, (account, date, units));
+            *totals.reserved_units_by_account_and_date.entry((account, date)).or_default() += units;
         }
         total > threshold.minor_units() && !is_injected(InjectedBug::DailyTotalIgnored)
     }
@@ -109,38 +114,40 @@ impl DailyTotals {
     /// Releases the amount that a finished delivery reserved in its payer's daily total. If the delivery's outcome is
     /// unknown, the amount stays reserved for the rest of the day.
     pub(crate) fn release(&self, reference: NoteId, is_outcome_unknown: bool) {
-        let totals = &mut *self.totals.lock();
-        if totals.reservations.contains_key(&reference) {
-            totals.released_reservations.insert(reference, (!is_outcome_unknown).then_some(totals.refresh_count));
+        let totals = &mut *self.delivery_totals.lock();
+        if totals.reservations_by_reference.contains_key(&reference) {
+            totals
+                .release_refresh_count_by_reference
+                .insert(reference, (!is_outcome_unknown).then_some(totals.refresh_count));
         }
     }
 
-    async fn read_events(&self) -> Result<(), Problem> {
+    async fn update_from_journal(&self) -> Result<(), Problem> {
         // Ignore a failed refresh: if the ledger is unreachable, the calendar uses the last known date.
         drop(self.calendar.refresh().await);
         let day_start = Some(self.calendar.zone().start_of_day(self.calendar.today()));
-        let refresh = self.totals.lock().begin_refresh(day_start);
+        let refresh = self.delivery_totals.lock().begin_refresh(day_start);
         loop {
             let (filter, after) = (
                 SettlementFilter { start_time: day_start, ..SettlementFilter::default() },
-                self.totals.lock().journal_cursor,
+                self.delivery_totals.lock().journal_cursor,
             );
             let page = self
                 .journal
                 .search(JournalSearch {
                     filter,
-                    after_position: after,
-                    include_all_events: true,
+                    after_event_position: after,
+                    include_superseded_events: true,
                     limit: EVENTS_PER_PAGE,
                     newest_first: false,
                 })
                 .await?;
-            let mut totals = self.totals.lock();
+            let mut totals = self.delivery_totals.lock();
             page.records.iter().for_each(|record| totals.add_record(record));
             totals.journal_cursor = page.last_scanned_position.or(after);
             if !page.has_more {
                 let released_references = totals
-                    .released_reservations
+                    .release_refresh_count_by_reference
                     .iter()
                     .filter(|(_, before)| before.is_some_and(|before| before < refresh));
                 let released_references: Vec<NoteId> = released_references.map(|(reference, _)| *reference).collect();
@@ -151,12 +158,12 @@ impl DailyTotals {
     }
 }
 
-impl Totals {
+impl DeliveryTotals {
     fn begin_refresh(&mut self, day_start: Option<LogTime>) -> u64 {
         if self.day_start != day_start {
-            (self.day_start, self.journal_cursor, self.delivered_by_account, self.open_proposals) =
+            (self.day_start, self.journal_cursor, self.delivered_units_by_account, self.open_proposals) =
                 (day_start, None, BTreeMap::new(), BTreeSet::new());
-            self.released_reservations.values_mut().for_each(|before| *before = Some(0));
+            self.release_refresh_count_by_reference.values_mut().for_each(|before| *before = Some(0));
         }
         self.refresh_count += 1;
         self.refresh_count
@@ -168,12 +175,12 @@ impl Totals {
         let (is_settled, seller) =
             (record.status() == SettlementStatus::Settled, OfferReference::seller_reference_of(record));
         for payer in record.legs.iter().map(|leg| leg.payer).collect::<BTreeSet<Party>>() {
-            let was_counted = record.terms.is_some_and(|terms| self.open_proposals.remove(&(terms, payer)));
+            let was_counted = record.terms_id.is_some_and(|terms| self.open_proposals.remove(&(terms, payer)));
             let is_locked = seller.is_none() && record.allocations.iter().any(|(_, locked)| locked.payer == payer);
-            self.open_proposals.extend(record.terms.filter(|_| is_locked).map(|terms| (terms, payer)));
+            self.open_proposals.extend(record.terms_id.filter(|_| is_locked).map(|terms| (terms, payer)));
             let sign = i128::from(is_settled || is_locked) - i128::from(was_counted);
             for leg in record.legs.iter().filter(|leg| leg.payer == payer) {
-                *self.delivered_by_account.entry((payer, leg.asset)).or_default() +=
+                *self.delivered_units_by_account.entry((payer, leg.asset)).or_default() +=
                     sign * leg.quantity.min(QUANTITY_MAX).minor_units();
             }
         }
@@ -186,9 +193,9 @@ impl Totals {
     }
 
     fn remove_reservation(&mut self, reference: &NoteId) {
-        let Some((account, date, units)) = self.reservations.remove(reference) else { return };
-        self.released_reservations.remove(reference);
-        let remaining = self.reserved_sums.remove(&(account, date)).unwrap_or_default() - units;
-        self.reserved_sums.extend((remaining > 0).then_some(((account, date), remaining)));
+        let Some((account, date, units)) = self.reservations_by_reference.remove(reference) else { return };
+        self.release_refresh_count_by_reference.remove(reference);
+        let remaining = self.reserved_units_by_account_and_date.remove(&(account, date)).unwrap_or_default() - units;
+        self.reserved_units_by_account_and_date.extend((remaining > 0).then_some(((account, date), remaining)));
     }
 }

@@ -19,21 +19,21 @@ use crate::base::keyed::RefCountedMap;
 use crate::history::assets::AssetCache;
 use crate::history::lookup::SettlementLookup;
 use crate::history::names::NameRegistry;
-use crate::history::view::Presenter;
+use crate::history::view::SettlementPresenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::{Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
 use crate::settle::direct::require_committed;
-use crate::settle::resolver::{DeskOperation, LedgerAction, Resolution, Resolver, record_matches_action};
+use crate::settle::resolver::{DeskOperation, LedgerAction, ResolvedOperation, Resolver, record_matches_action};
 use crate::settle::swap::swap_signers;
 
 /// The result of resolving an instruction against the current asset descriptions.
 #[derive(Debug)]
 pub(crate) enum ResolvedInstruction {
     /// The instruction is ready to execute.
-    Resolved(Resolution),
+    Resolved(ResolvedOperation),
     /// The instruction repeats a settlement that was made in minor units, before the issuer set the asset's decimals.
-    AlreadySettled(Resolution, Box<SettlementRecord>),
+    AlreadySettled(ResolvedOperation, Box<SettlementRecord>),
 }
 
 /// Parses instructions with each asset's current decimals, and prevents an amount from changing meaning if the issuer
@@ -44,8 +44,8 @@ pub(crate) struct DecimalsGuard {
     names: Arc<NameRegistry>,
     assets: Arc<AssetCache>,
     resolver: Arc<Resolver>,
-    lookup: Arc<SettlementLookup>,
-    presenter: Arc<Presenter>,
+    settlement_lookup: Arc<SettlementLookup>,
+    presenter: Arc<SettlementPresenter>,
     /// Per-issuer locks that serialise recording the first use of an asset.
     first_use_locks: RefCountedMap<tokio::sync::Mutex<()>>,
 }
@@ -57,14 +57,14 @@ impl DecimalsGuard {
         assets: &Arc<AssetCache>,
         resolver: &Arc<Resolver>,
         lookup: &Arc<SettlementLookup>,
-        presenter: &Arc<Presenter>,
+        presenter: &Arc<SettlementPresenter>,
     ) -> Arc<Self> {
         Arc::new(Self {
             client: client.clone(),
             names: Arc::clone(names),
             assets: Arc::clone(assets),
             resolver: Arc::clone(resolver),
-            lookup: Arc::clone(lookup),
+            settlement_lookup: Arc::clone(lookup),
             presenter: Arc::clone(presenter),
             first_use_locks: RefCountedMap::default(),
         })
@@ -87,7 +87,9 @@ impl DecimalsGuard {
                 Box::pin(self.resolve_first_use(caller, instruction, resolution, unused_asset)).await
             }
             (Ok(resolution), None) => Ok(ResolvedInstruction::Resolved(resolution)),
-            (Err(problem), _) => Box::pin(self.resolve_minor_unit_repeat(caller, instruction, problem.into())).await,
+            (Err(problem), _) => {
+                Box::pin(self.resolve_resubmission_in_minor_units(caller, instruction, problem.into())).await
+            }
         }
     }
 
@@ -96,12 +98,12 @@ impl DecimalsGuard {
         &self,
         caller: &dyn Caller,
         instruction: &Instruction,
-    ) -> Result<Resolution, EngineError> {
+    ) -> Result<ResolvedOperation, EngineError> {
         self.refresh_descriptions(instruction).await?;
         match self.resolver.for_dry_run().resolve(instruction).await {
             Ok(resolution) => Ok(resolution),
             Err(problem) => {
-                match Box::pin(self.resolve_minor_unit_repeat(caller, instruction, problem.into())).await? {
+                match Box::pin(self.resolve_resubmission_in_minor_units(caller, instruction, problem.into())).await? {
                     ResolvedInstruction::Resolved(resolution) | ResolvedInstruction::AlreadySettled(resolution, _) => {
                         Ok(resolution)
                     }
@@ -113,8 +115,8 @@ impl DecimalsGuard {
     /// Refreshes the cached descriptions (name and decimals) of the instruction's assets. Returns the asset to be
     /// delivered if it has no description and has never been used. For a swap, both assets are considered.
     async fn refresh_descriptions(&self, instruction: &Instruction) -> Result<Option<AssetType>, Problem> {
-        let unused_received_asset = self.assets.refresh_asset_in_amount(instruction.receive.as_deref()).await?;
-        let unused_delivered_asset = self.assets.refresh_asset_in_amount(instruction.deliver.as_deref()).await?;
+        let unused_received_asset = self.assets.find_unknown_asset_in_amount(instruction.receive.as_deref()).await?;
+        let unused_delivered_asset = self.assets.find_unknown_asset_in_amount(instruction.deliver.as_deref()).await?;
         Ok(unused_delivered_asset.or(unused_received_asset.filter(|_| instruction.action == InstructionAction::Swap)))
     }
 
@@ -124,11 +126,11 @@ impl DecimalsGuard {
         &self,
         caller: &dyn Caller,
         instruction: &Instruction,
-        resolution: Resolution,
+        resolution: ResolvedOperation,
         unused_asset: AssetType,
     ) -> Result<ResolvedInstruction, EngineError> {
         let party = resolution.party;
-        let DeskOperation::WithReference(reference, action) = &resolution.operation else {
+        let DeskOperation::ActionWithReference(reference, action) = &resolution.operation else {
             return Ok(ResolvedInstruction::Resolved(resolution));
         };
         let Some(leg) = delivered_leg(action, &party, &unused_asset) else {
@@ -136,20 +138,20 @@ impl DecimalsGuard {
         };
         self.check_rights(caller, &party, action)?;
         let signer = self.names.signer(&party)?;
-        if self.lookup.find(party, reference).await?.is_some() {
+        if self.settlement_lookup.find(party, reference).await?.is_some() {
             return Ok(ResolvedInstruction::Resolved(resolution));
         }
         caller.check_may_deliver(&leg.payer, &[leg])?;
         if !matches!(action, LedgerAction::Issue(_)) {
             // Fail immediately, because none of this asset has been issued. If the instruction waited for funds, the
             // issuer could set the asset's decimals in the meantime, which would change what the amount means.
-            let [payer, amount, _] = self.presenter.format_leg_parts(&leg).await?;
+            let [payer, amount, _] = self.presenter.format_payer_amount_receiver(&leg).await?;
             let payer = if matches!(action, LedgerAction::Swap(_)) { &payer } else { "the party" };
             return Err(EngineError::InsufficientFunds(format!(
                 "{payer} must deliver {amount}, but none has been issued"
             )));
         }
-        self.record_first_use(&signer, leg.asset).await?;
+        self.mark_asset_used_on_ledger(&signer, leg.asset).await?;
         // Resolve the instruction again, because the issuer may have set the asset's decimals before the first use was
         // recorded.
         self.refresh_descriptions(instruction).await?;
@@ -169,7 +171,7 @@ impl DecimalsGuard {
 
     /// Marks an asset as used on the ledger without moving funds. The issuer creates a bookkeeping grant for itself and
     /// revokes the grant in the same atomic group.
-    async fn record_first_use(&self, issuer: &Arc<dyn Signer>, asset: AssetType) -> Result<(), EngineError> {
+    async fn mark_asset_used_on_ledger(&self, issuer: &Arc<dyn Signer>, asset: AssetType) -> Result<(), EngineError> {
         let lock = self.first_use_locks.acquire(*asset.issuer.as_bytes());
         let _guard = lock.lock().await;
         let mut rebuilds = client::RebuildCounter::default();
@@ -191,7 +193,7 @@ impl DecimalsGuard {
 
     /// Handles an instruction that was refused because its amount has no decimal point. If it repeats a settlement from
     /// before the asset had decimals, returns that settlement. Otherwise returns `refusal`.
-    async fn resolve_minor_unit_repeat(
+    async fn resolve_resubmission_in_minor_units(
         &self,
         caller: &dyn Caller,
         instruction: &Instruction,
@@ -199,31 +201,33 @@ impl DecimalsGuard {
     ) -> Result<ResolvedInstruction, EngineError> {
         let (mut earlier, mut described_at) = (instruction.clone(), Vec::new());
         for text in [&mut earlier.deliver, &mut earlier.receive].into_iter().flatten() {
-            if let Some((meaning, log_position)) = self.assets.previous_interpretation(text) {
+            if let Some((meaning, log_position)) = self.assets.previous_amount_interpretation(text) {
                 *text = meaning;
                 described_at.push(log_position);
             }
         }
         let Some(described_at) = described_at.into_iter().min() else { return Err(refusal) };
-        let Ok(Resolution { party, operation: DeskOperation::WithReference(reference, action) }) =
+        let Ok(ResolvedOperation { party, operation: DeskOperation::ActionWithReference(reference, action) }) =
             self.resolver.for_dry_run().resolve(&earlier).await
         else {
             return Err(refusal);
         };
         self.check_rights(caller, &party, &action)?;
-        let Some(record) = self.lookup.catch_up_and_find(party, &reference).await? else { return Err(refusal) };
+        let Some(record) = self.settlement_lookup.catch_up_and_find(party, &reference).await? else {
+            return Err(refusal);
+        };
         // Treat the instruction as a repeat only if the settlement predates the asset's decimals. A later settlement
         // may have been written with a decimal point, while this instruction may mean whole units.
-        let is_earlier = described_at.is_some_and(|log_position| record.position >> 16 <= log_position.get());
+        let is_earlier = described_at.is_some_and(|log_position| record.journal_position >> 16 <= log_position.get());
         if is_earlier && record_matches_action(&record, &party, &reference, &action) {
-            let operation = DeskOperation::WithReference(reference, action);
-            return Ok(ResolvedInstruction::AlreadySettled(Resolution { party, operation }, Box::new(record)));
+            let operation = DeskOperation::ActionWithReference(reference, action);
+            return Ok(ResolvedInstruction::AlreadySettled(ResolvedOperation { party, operation }, Box::new(record)));
         }
         let EngineError::Problem(mut problem) = refusal else { return Err(refusal) };
         problem.message += &format!(
             ". Its reference is already in use, with status {}: {} (transaction {})",
             record.status().name(),
-            self.presenter.legs_text(&record.legs, record.event).await?,
+            self.presenter.legs_text(&record.legs, record.event_kind).await?,
             record.transaction
         );
         Err(EngineError::Problem(problem))
@@ -232,7 +236,10 @@ impl DecimalsGuard {
     /// Returns the ledger's current head if the asset that the instruction delivers has no description and has never
     /// been used. An externally signed transaction includes this head, so that [`Self::check_decimals_unchanged`] can
     /// detect decimals that were set after the transaction was prepared.
-    pub(crate) async fn head_if_asset_unused(&self, instruction: &Instruction) -> Result<Option<SeenHead>, Problem> {
+    pub(crate) async fn ledger_head_if_asset_unused(
+        &self,
+        instruction: &Instruction,
+    ) -> Result<Option<SeenHead>, Problem> {
         let Some(asset) = self.refresh_descriptions(instruction).await? else { return Ok(None) };
         let head = self.client.position(Consistency::Linearizable).await?;
         Ok(self

@@ -7,29 +7,29 @@ use client::strategy::Outbox;
 use client::{Client, Consistency, Outcome, RebuildCounter, Signer, TransactionBuilder};
 use ledger::{AssetDescription, Body, Leg, OutcomeRecord, Rejection, SettlementEvent, SettlementReference};
 
-use crate::base::error::{EngineError, disk_failed, outcome_unknown};
+use crate::base::error::{EngineError, outcome_unknown_error, report_storage_failure};
 use crate::history::assets::AssetCache;
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::names::NameRegistry;
 use crate::model::record::EventTime;
 
 /// Signs and submits individual transactions, storing each in the outbox first.
 #[derive(Debug)]
-pub struct DirectSender {
+pub struct DirectTransactionSender {
     client: Client,
     outbox: Outbox,
     names: Arc<NameRegistry>,
     assets: Arc<AssetCache>,
-    follower: Arc<Follower>,
+    follower: Arc<LedgerFollower>,
 }
 
-impl DirectSender {
+impl DirectTransactionSender {
     pub(crate) fn new(
         client: &Client,
         outbox: &Outbox,
         names: &Arc<NameRegistry>,
         assets: &Arc<AssetCache>,
-        follower: &Arc<Follower>,
+        follower: &Arc<LedgerFollower>,
     ) -> Arc<Self> {
         Arc::new(Self {
             client: client.clone(),
@@ -53,7 +53,7 @@ impl DirectSender {
                 let (record, batch) = require_committed(outcome)?;
                 return Ok(settlement_events(&record, batch, &body));
             }
-            RebuildCounter::renew(&self.client, &mut transaction).await?;
+            RebuildCounter::refresh_expiry_and_head(&self.client, &mut transaction).await?;
         }
     }
 
@@ -65,7 +65,7 @@ impl DirectSender {
         let prepared = self.client.sign_with(&**signer, transaction.prepare()?).await?;
         let body = prepared.body().clone();
         let signed = prepared.finish()?;
-        self.outbox.keep(&signed).await.map_err(|fault| disk_failed("outbox", fault))?;
+        self.outbox.keep(&signed).await.map_err(|fault| report_storage_failure("outbox", fault))?;
         let outcome = self.client.submit(&signed).await;
         let outcome = self.client.reauthorize(&signed, std::slice::from_ref(signer), outcome).await;
         match &outcome {
@@ -76,7 +76,7 @@ impl DirectSender {
             // Remove the failed transaction from the outbox durably, so that the desk does not resubmit or re-sign it
             // after a restart.
             Outcome::Refused { .. } | Outcome::Rejected { rejection: Rejection::SignatureInvalid { .. }, .. } => {
-                self.outbox.withdraw(&signed.id()).await.map_err(|fault| disk_failed("outbox", fault))?
+                self.outbox.withdraw(&signed.id()).await.map_err(|fault| report_storage_failure("outbox", fault))?
             }
             Outcome::Rejected { .. } => self.outbox.drop_known(&signed.id()),
             Outcome::Unknown { .. } => {}
@@ -113,7 +113,7 @@ impl DirectSender {
             }
         }
         self.assets.invalidate_missing_descriptions();
-        match self.assets.description(&asset).await.map_err(outcome_unknown)? {
+        match self.assets.description(&asset).await.map_err(outcome_unknown_error)? {
             Some(existing) if existing != *description => Err(description_conflict_error(&existing)),
             Some(_) | None => Ok(()),
         }
@@ -135,7 +135,7 @@ pub(crate) fn require_committed(outcome: Outcome) -> Result<(OutcomeRecord, u64)
         Outcome::Committed { record, batch } => Ok((record, batch)),
         Outcome::Rejected { rejection, .. } => Err(rejection.into()),
         Outcome::Refused { problem } => Err(problem.into()),
-        Outcome::Unknown { problem, .. } => Err(outcome_unknown(problem).into()),
+        Outcome::Unknown { problem, .. } => Err(outcome_unknown_error(problem).into()),
     }
 }
 

@@ -19,20 +19,20 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
-use super::gate::UsedReference;
+use super::gate::ImmediateInstructionReference;
 use crate::base::error::EngineError;
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::holdings::Holdings;
 use crate::history::lookup::SettlementLookup;
 use crate::history::names::NameRegistry;
-use crate::history::view::Presenter;
+use crate::history::view::SettlementPresenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::Instruction;
 use crate::model::record::SettlementRecord;
 use crate::settle::decimals::DecimalsGuard;
 use crate::settle::gate::SettlementGate;
-use crate::settle::proposals::Proposals;
-use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, Resolution, Resolver};
+use crate::settle::proposals::ProposalService;
+use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, ResolvedOperation, Resolver};
 use crate::settle::strategies::ContentionStrategies;
 use crate::settle::swap::swap_signers;
 
@@ -76,12 +76,12 @@ pub struct DryRunService {
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) decimals_guard: Arc<DecimalsGuard>,
     pub(crate) gate: Arc<SettlementGate>,
-    pub(crate) follower: Arc<Follower>,
-    pub(crate) lookup: Arc<SettlementLookup>,
-    pub(crate) proposals: Arc<Proposals>,
+    pub(crate) follower: Arc<LedgerFollower>,
+    pub(crate) settlement_lookup: Arc<SettlementLookup>,
+    pub(crate) proposals: Arc<ProposalService>,
     pub(crate) holdings: Arc<Holdings>,
     pub(crate) strategies: Arc<ContentionStrategies>,
-    pub(crate) presenter: Arc<Presenter>,
+    pub(crate) presenter: Arc<SettlementPresenter>,
 }
 
 /// The dry run of one request. Each instruction is checked as if the earlier ones had been carried out.
@@ -98,7 +98,7 @@ struct DryRunRequest {
     service: Arc<DryRunService>,
     caller: Arc<dyn Caller>,
     /// Set once the journal contains every event from before the request.
-    journal_caught_up: OnceCell<()>,
+    journal_catch_up_once: OnceCell<()>,
 }
 
 /// A handle to the task that checks one instruction of a dry run.
@@ -107,7 +107,7 @@ pub struct PendingDryRunCheck(JoinHandle<Result<DryRunView, EngineError>>);
 
 /// A resolved instruction and the ledger records that relate to it.
 #[derive(Debug)]
-struct InstructionWithRecords {
+struct InstructionWithSettlementRecords {
     party: Party,
     operation: DeskOperation,
     /// The existing settlement with the instruction's reference, if any.
@@ -120,7 +120,8 @@ impl DryRunService {
     /// Starts a dry run for the instructions of one request.
     pub fn begin(self: &Arc<Self>, caller: Arc<dyn Caller>) -> DryRun {
         let caller = self.gate.enforce_approval_thresholds(&caller, &[]);
-        let request = Arc::new(DryRunRequest { service: Arc::clone(self), caller, journal_caught_up: OnceCell::new() });
+        let request =
+            Arc::new(DryRunRequest { service: Arc::clone(self), caller, journal_catch_up_once: OnceCell::new() });
         DryRun { request, lookup_permits: Arc::new(Semaphore::new(CONCURRENT_LOOKUPS_MAX)), forecast_receiver: None }
     }
 }
@@ -164,65 +165,79 @@ impl DryRunRequest {
         &self,
         forecast: &mut DryRunForecast,
         index: usize,
-        findings: InstructionWithRecords,
+        findings: InstructionWithSettlementRecords,
     ) -> Result<DryRunView, EngineError> {
-        let warnings = self.service.presenter.warnings();
+        let warnings = self.service.presenter.pruning_warnings();
         let warnings = match (&findings.existing_settlement, &findings.operation) {
             (Some(record), _) => warnings.for_settlement(record, Some(findings.party)).await,
-            (None, DeskOperation::WithReference(_, LedgerAction::Swap(swap))) => {
+            (None, DeskOperation::ActionWithReference(_, LedgerAction::Swap(swap))) => {
                 warnings.for_unused_reference(swap.parties).await
             }
-            (None, DeskOperation::WithReference(..)) => warnings.for_unused_reference([findings.party]).await,
+            (None, DeskOperation::ActionWithReference(..)) => warnings.for_unused_reference([findings.party]).await,
             (None, DeskOperation::Cancel(..)) => Vec::new(),
         };
-        let mut view = forecast.add(self, index, findings).await?;
+        let mut view = forecast.apply_instruction(self, index, findings).await?;
         view.warnings.extend(warnings);
         Ok(view)
     }
 
-    async fn look_up_records(&self, instruction: &Instruction) -> Result<InstructionWithRecords, EngineError> {
-        let DryRunService { names, resolver, decimals_guard: decimals, follower, lookup, proposals, .. } =
-            &*self.service;
+    async fn look_up_records(
+        &self,
+        instruction: &Instruction,
+    ) -> Result<InstructionWithSettlementRecords, EngineError> {
+        let DryRunService {
+            names,
+            resolver,
+            decimals_guard: decimals,
+            follower,
+            settlement_lookup: lookup,
+            proposals,
+            ..
+        } = &*self.service;
         self.caller.check_still_valid()?;
-        self.journal_caught_up.get_or_try_init(async || follower.wait_until_caught_up().await.map(drop)).await?;
+        self.journal_catch_up_once.get_or_try_init(async || follower.wait_until_caught_up().await.map(drop)).await?;
         let resolution = decimals.resolve_dry_run(&*self.caller, instruction).await?;
         self.service
             .gate
-            .check(&UsedReference::from_resolution(&*self.caller, &resolution, &instruction.further))
+            .check_references_unblocked(&ImmediateInstructionReference::list_for_instruction(
+                &*self.caller,
+                &resolution,
+                &instruction.further,
+            ))
             .await?;
-        let Resolution { party, operation } = resolution;
-        if let DeskOperation::WithReference(_, LedgerAction::Swap(swap)) = &operation {
+        let ResolvedOperation { party, operation } = resolution;
+        if let DeskOperation::ActionWithReference(_, LedgerAction::Swap(swap)) = &operation {
             swap_signers(names, &*self.caller, swap.parties)?;
         }
         self.caller.check_may_act_for(&party)?;
         names.signer(&party)?;
         let (existing_settlement, proposal_name) = match &operation {
-            DeskOperation::WithReference(_, LedgerAction::Swap(swap)) => (
+            DeskOperation::ActionWithReference(_, LedgerAction::Swap(swap)) => (
                 swap.find_existing_settlement(names, lookup.find_all_for_own_parties(&swap.references).await?)?,
                 None,
             ),
-            DeskOperation::WithReference(reference, LedgerAction::Accept(terms)) => {
+            DeskOperation::ActionWithReference(reference, LedgerAction::Accept(terms)) => {
                 (lookup.find_for_own_party(party, party, reference).await?, Some(ProposalLocator::Terms(*terms)))
             }
-            DeskOperation::WithReference(reference, _) => {
+            DeskOperation::ActionWithReference(reference, _) => {
                 (lookup.find_for_own_party(party, party, reference).await?, None)
             }
             DeskOperation::Cancel(_, name) => (None, Some(name.clone())),
         };
         let proposal = match proposal_name {
             Some(name) => match proposals.find_by_locator(&self.caller.visibility(), &name).await {
-                Err(error) if matches!(operation, DeskOperation::WithReference(..)) => Err(proposals
+                Err(error) if matches!(operation, DeskOperation::ActionWithReference(..)) => Err(proposals
                     .explain_mismatch(
                         &self.caller.visibility(),
                         error,
-                        resolver.intended_proposal(instruction, party).await,
+                        resolver.locate_proposal_to_accept(instruction, party).await,
                     )
                     .await),
                 found => found,
             },
             None => Err(EngineError::NotProposed(String::new())),
         };
-        Ok(InstructionWithRecords { party, operation, existing_settlement, proposal })
+        Ok(InstructionWithSettlementRecords { party, operation, existing_settlement, proposal })
     }
 }
 

@@ -17,9 +17,9 @@ use unapproved::ApprovalEnforcingCaller;
 
 use super::control_log::ControlLog;
 use super::daily_totals::DailyTotals;
-use super::resolver::{DeskOperation, LedgerAction, Resolution};
+use super::resolver::{DeskOperation, LedgerAction, ResolvedOperation};
 use super::settings::SettlementRules;
-use crate::base::error::{EngineError, outcome_unknown};
+use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::history::lookup::SettlementLookup;
 use crate::model::caller::Caller;
 use crate::model::control::BlockingReason;
@@ -32,9 +32,9 @@ use crate::model::instruction::AdditionalReferences;
 pub(crate) struct SettlementGate {
     rules: Mutex<Arc<SettlementRules>>,
     control_log: Arc<ControlLog>,
-    lookup: Arc<SettlementLookup>,
+    settlement_lookup: Arc<SettlementLookup>,
     pub(crate) daily_totals: DailyTotals,
-    references: Mutex<ReferenceStates>,
+    reference_states: Mutex<ReferenceStates>,
     /// Notified when a reference guard is dropped, to wake the tasks that wait for it.
     guard_released: Notify,
 }
@@ -72,7 +72,7 @@ enum GuardKind {
     /// An immediate instruction is in flight.
     InFlight,
     /// The reference is about to be queued or cancelled.
-    QueueOrCancel,
+    QueueingOrCancelling,
 }
 
 /// A lock on a set of references, which prevents an immediate instruction from running while one of its references is
@@ -87,7 +87,7 @@ pub(crate) struct ReferenceGuard {
 /// A party's reference in an immediate (not queued) instruction. It is checked for holds, cancellations and pending
 /// approvals before the instruction runs.
 #[derive(Debug)]
-pub(crate) struct UsedReference {
+pub(crate) struct ImmediateInstructionReference {
     party: Party,
     reference: SettlementReference,
     /// The id under which a hold, cancellation or pending approval of this reference is recorded.
@@ -97,19 +97,19 @@ pub(crate) struct UsedReference {
     is_trade_reference: bool,
 }
 
-impl UsedReference {
+impl ImmediateInstructionReference {
     /// Lists the references that an instruction uses. Omits parties that the caller may not act for, so that nothing
     /// about them leaks before the request is refused elsewhere.
-    pub(crate) fn from_resolution(
+    pub(crate) fn list_for_instruction(
         caller: &dyn Caller,
-        resolution: &Resolution,
+        resolution: &ResolvedOperation,
         further: &AdditionalReferences,
     ) -> Vec<Self> {
         let references: Vec<(Party, &SettlementReference)> = match &resolution.operation {
-            DeskOperation::WithReference(_, LedgerAction::Swap(swap)) => {
+            DeskOperation::ActionWithReference(_, LedgerAction::Swap(swap)) => {
                 swap.references.iter().map(|(party, it)| (*party, it)).collect()
             }
-            DeskOperation::WithReference(reference, _) => {
+            DeskOperation::ActionWithReference(reference, _) => {
                 [reference].into_iter().chain(&further.second_reference).map(|it| (resolution.party, it)).collect()
             }
             DeskOperation::Cancel(..) => Vec::new(),
@@ -149,9 +149,9 @@ impl SettlementGate {
         Arc::new(Self {
             rules: Mutex::new(Arc::new(rules)),
             control_log: Arc::clone(controls),
-            lookup: Arc::clone(lookup),
+            settlement_lookup: Arc::clone(lookup),
             daily_totals: totals,
-            references: Mutex::default(),
+            reference_states: Mutex::default(),
             guard_released: Notify::new(),
         })
     }
@@ -164,12 +164,12 @@ impl SettlementGate {
         *self.rules.lock() = Arc::new(rules);
     }
 
-    pub(crate) fn new_revision(&self) -> u64 {
+    pub(crate) fn new_revision_id(&self) -> u64 {
         self.control_log.new_revision_id()
     }
 
     pub(crate) fn lock_reference_states(&self) -> MutexGuard<'_, ReferenceStates> {
-        self.references.lock()
+        self.reference_states.lock()
     }
 
     /// Returns a wrapper around `caller` that refuses any delivery above an approval threshold. The wrapper adds the
@@ -177,7 +177,7 @@ impl SettlementGate {
     pub(crate) fn enforce_approval_thresholds(
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
-        used: &[UsedReference],
+        used: &[ImmediateInstructionReference],
     ) -> Arc<dyn Caller> {
         let (caller, rules) = (Arc::clone(caller), self.rules());
         if rules.approval_thresholds.is_empty() && rules.daily_approval_thresholds.is_empty() {
@@ -186,21 +186,21 @@ impl SettlementGate {
         Arc::new(ApprovalEnforcingCaller {
             caller,
             gate: Arc::clone(self),
-            references: used.iter().map(|it| (it.party, it.reference_id)).collect(),
+            delivery_references: used.iter().map(|it| (it.party, it.reference_id)).collect(),
         })
     }
 
     /// Waits until none of an immediate instruction's references is being queued or cancelled, then registers the
     /// instruction as in flight.
-    pub(crate) async fn register_in_flight(self: &Arc<Self>, used: &[UsedReference]) -> ReferenceGuard {
+    pub(crate) async fn register_in_flight(self: &Arc<Self>, used: &[ImmediateInstructionReference]) -> ReferenceGuard {
         let references: Vec<NoteId> = used.iter().map(|it| it.reference_id).collect();
-        let mut state = self.lock_after_guards_released(GuardKind::QueueOrCancel, &references).await;
+        let mut state = self.lock_after_guards_released(GuardKind::QueueingOrCancelling, &references).await;
         self.add_guard(&mut state, GuardKind::InFlight, references)
     }
 
     /// Blocks new immediate instructions with these references, and waits for in-flight instructions to finish.
     pub(crate) async fn lock_references(self: &Arc<Self>, references: Vec<NoteId>) -> ReferenceGuard {
-        let guard = self.add_guard(&mut self.lock_reference_states(), GuardKind::QueueOrCancel, references);
+        let guard = self.add_guard(&mut self.lock_reference_states(), GuardKind::QueueingOrCancelling, references);
         if !is_injected(InjectedBug::InFlightPaymentIgnored) {
             drop(self.lock_after_guards_released(GuardKind::InFlight, &guard.references).await);
         }
@@ -209,7 +209,10 @@ impl SettlementGate {
 
     /// Refuses an immediate instruction whose reference is queued at this desk. Also refuses a reference that is on
     /// hold, cancelled or awaiting approval at any desk, unless the instruction repeats an existing settlement.
-    pub(crate) async fn check(&self, used: &[UsedReference]) -> Result<(), EngineError> {
+    pub(crate) async fn check_references_unblocked(
+        &self,
+        used: &[ImmediateInstructionReference],
+    ) -> Result<(), EngineError> {
         if let Some(queued) =
             used.iter().find(|it| self.lock_reference_states().queued_references.contains(&it.reference_id))
         {
@@ -223,7 +226,7 @@ impl SettlementGate {
         }
         // Fetch the latest holds and cancellations. If that fails, report an unknown outcome, because an earlier
         // request may have settled the instruction.
-        self.control_log.catch_up().await.map_err(outcome_unknown)?;
+        self.control_log.catch_up().await.map_err(outcome_unknown_error)?;
         for reference in used {
             self.control_log.names().check_unblocked(&reference.party)?;
             if self.blocking_reason(reference).await?.is_some()
@@ -235,12 +238,16 @@ impl SettlementGate {
         Ok(self.daily_totals.refresh(&self.rules()).await?)
     }
 
-    async fn blocking_reason(&self, used: &UsedReference) -> Result<Option<BlockingReason>, Problem> {
+    async fn blocking_reason(&self, used: &ImmediateInstructionReference) -> Result<Option<BlockingReason>, Problem> {
         let is_cancelled = self.lock_reference_states().pending_cancellations.contains_key(&used.reference_id);
         let stop = if is_cancelled {
             Some(BlockingReason::Cancelled)
         } else {
-            self.control_log.read_control_chain(used.party, used.reference_id).await?.control.blocking_reason(None)
+            self.control_log
+                .read_control_chain(used.party, used.reference_id)
+                .await?
+                .control_state
+                .blocking_reason(None)
         };
         Ok(stop.filter(|stop| !(used.is_trade_reference && *stop == BlockingReason::Cancelled)))
     }
@@ -248,9 +255,10 @@ impl SettlementGate {
     /// Catches up with the ledger, then refuses the reference if it is still on hold, cancelled or awaiting approval.
     /// Catching up is necessary because the journal may be missing a recent release or settlement even while the desk's
     /// read lease is valid.
-    async fn refuse_if_still_blocked(&self, used: &UsedReference) -> Result<(), EngineError> {
-        self.control_log.renew_lease().await.map_err(outcome_unknown)?;
-        let is_repeat = self.lookup.find_for_own_party(used.party, used.party, &used.reference).await?.is_some();
+    async fn refuse_if_still_blocked(&self, used: &ImmediateInstructionReference) -> Result<(), EngineError> {
+        self.control_log.renew_lease().await.map_err(outcome_unknown_error)?;
+        let is_repeat =
+            self.settlement_lookup.find_for_own_party(used.party, used.party, &used.reference).await?.is_some();
         let Some(stop) = self.blocking_reason(used).await?.filter(|_| !is_repeat) else { return Ok(()) };
         let remedy = match stop {
             BlockingReason::Cancelled => "a new instruction needs a new reference",
@@ -294,7 +302,7 @@ impl SettlementGate {
 }
 
 impl ReferenceGuard {
-    /// Marks an in-flight instruction that passed [`SettlementGate::check`] as finished.
+    /// Marks an in-flight instruction that passed [`SettlementGate::check_references_unblocked`] as finished.
     pub(crate) fn finish(self, is_outcome_unknown: bool) {
         self.references.iter().for_each(|it| self.gate.daily_totals.release(*it, is_outcome_unknown));
         if is_outcome_unknown {

@@ -47,7 +47,7 @@ type WaitQueueId = (OrderingKey, bool);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OrderingKeyUse {
     /// The instruction settles or proposes under this reference, or proposes these terms.
-    Introduces,
+    SettlesOrProposes,
     /// The instruction accepts the proposal.
     Accepts,
     /// The instruction rejects or withdraws the proposal.
@@ -60,7 +60,7 @@ struct InDoubtInstruction {
     instruction: Arc<Instruction>,
     /// Identifies the request that sent the instruction. The unknown outcome is reported to all of that request's later
     /// instructions with the same reference or terms, however late they arrive.
-    request: Weak<dyn Caller>,
+    originating_caller: Weak<dyn Caller>,
 }
 
 /// Runs instructions with the same reference or terms in arrival order. Tracks the instructions that are unfinished or
@@ -157,8 +157,9 @@ impl OrderingTicket {
     /// Waits for the earlier instructions with the same reference or terms, and returns any whose outcome is unknown.
     /// Instructions of other requests that finished before this call are ignored.
     pub(crate) async fn wait(&mut self, request: &Arc<dyn Caller>) -> Vec<Arc<Instruction>> {
-        let is_same_request =
-            |in_doubt: &InDoubtInstruction| std::ptr::addr_eq(in_doubt.request.as_ptr(), Arc::as_ptr(request));
+        let is_same_request = |in_doubt: &InDoubtInstruction| {
+            std::ptr::addr_eq(in_doubt.originating_caller.as_ptr(), Arc::as_ptr(request))
+        };
         self.predecessors.retain(|ticket| {
             !ticket.finished_signal.is_closed() || ticket.in_doubt_instruction.get().is_some_and(is_same_request)
         });
@@ -174,7 +175,7 @@ impl OrderingTicket {
     pub(crate) fn mark_outcome_unknown(&self, instruction: Arc<Instruction>, request: &Arc<dyn Caller>) {
         self.state
             .in_doubt_instruction
-            .get_or_init(|| InDoubtInstruction { instruction, request: Arc::downgrade(request) });
+            .get_or_init(|| InDoubtInstruction { instruction, originating_caller: Arc::downgrade(request) });
     }
 
     fn join_queue(&mut self, queues: &mut WaitQueues, key: OrderingKey, key_use: OrderingKeyUse) {
@@ -182,7 +183,7 @@ impl OrderingTicket {
         let last_in_other_queue = queues
             .last_ticket_by_queue
             .get(&(key, !queue_id.1))
-            .filter(|_| key_use != OrderingKeyUse::Introduces)
+            .filter(|_| key_use != OrderingKeyUse::SettlesOrProposes)
             .cloned();
         let last_in_same_queue = queues.last_ticket_by_queue.insert(queue_id, Arc::clone(&self.state));
         self.predecessors.extend(
@@ -206,7 +207,7 @@ impl WaitQueues {
 
     fn evict_finished_requests(&mut self) {
         let is_request_finished = |ticket: &TicketState| {
-            ticket.in_doubt_instruction.get().is_none_or(|unknown| unknown.request.strong_count() == 0)
+            ticket.in_doubt_instruction.get().is_none_or(|unknown| unknown.originating_caller.strong_count() == 0)
         };
         while (self.in_doubt_tickets.len() > IN_DOUBT_INSTRUCTIONS_MAX
             || self.in_doubt_tickets.front().is_some_and(|(ticket, _)| is_request_finished(ticket)))
@@ -235,7 +236,7 @@ impl Drop for OrderingTicket {
 mod tests {
     use futures::FutureExt;
 
-    use super::OrderingKeyUse::{Accepts, Cancels, Introduces};
+    use super::OrderingKeyUse::{Accepts, Cancels, SettlesOrProposes};
     use super::*;
 
     fn key(text: &str) -> OrderingKey {
@@ -249,7 +250,8 @@ mod tests {
     #[test]
     fn a_ticket_waits_only_for_its_keys_and_is_removed_when_dropped() {
         let order = Arc::new(InstructionSequencer::default());
-        let [first, other, second] = ["A", "B", "A"].map(|text| order.issue_ticket([(key(text), Introduces)], false));
+        let [first, other, second] =
+            ["A", "B", "A"].map(|text| order.issue_ticket([(key(text), SettlesOrProposes)], false));
         assert_eq!([&first, &other, &second].map(is_ready), [true, true, false]);
         drop(first);
         assert!(is_ready(&second));
@@ -261,7 +263,7 @@ mod tests {
     fn a_proposal_overtakes_its_acceptance_and_a_withdrawal_waits_for_both() {
         let order = Arc::new(InstructionSequencer::default());
         let [accept, propose, withdraw] =
-            [Accepts, Introduces, Cancels].map(|key_use| order.issue_ticket([(key("T"), key_use)], false));
+            [Accepts, SettlesOrProposes, Cancels].map(|key_use| order.issue_ticket([(key("T"), key_use)], false));
         assert_eq!([&accept, &propose, &withdraw].map(is_ready), [true, true, false]);
         drop(propose);
         assert!(!is_ready(&withdraw));
@@ -272,12 +274,12 @@ mod tests {
     #[test]
     fn terms_are_registered_in_order_and_a_withdrawal_inherits_them_from_its_proposal() {
         let (order, terms) = (Arc::new(InstructionSequencer::default()), TermsId::from_bytes([2; 32]));
-        let mut propose = order.issue_ticket([(key("T"), Introduces)], true);
+        let mut propose = order.issue_ticket([(key("T"), SettlesOrProposes)], true);
         let mut withdraw = order.issue_ticket([(key("T"), Cancels)], true);
         let mut accept = order.issue_ticket([], true);
         let mut naming = Box::pin(accept.register_terms(Some(terms), Accepts));
         assert!(naming.as_mut().now_or_never().is_none());
-        assert!(propose.register_terms(Some(terms), Introduces).now_or_never().is_some());
+        assert!(propose.register_terms(Some(terms), SettlesOrProposes).now_or_never().is_some());
         assert!(withdraw.register_terms(None, Cancels).now_or_never().is_some());
         assert!(naming.now_or_never().is_some());
         drop(propose);

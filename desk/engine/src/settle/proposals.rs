@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, Consistency, Proposal, Signer, TransactionBuilder, allocations_to_settle, refundable_prefix};
+use client::{
+    Client, Consistency, Proposal, Signer, TransactionBuilder, allocations_fitting_one_refund, allocations_to_settle,
+};
 use ledger::view::{LiveOutput, Place};
 use ledger::{Allocation, Contract, EventKind, LogTime, Origin, Party, Rejection, Sequence, Terms, TermsId};
 use proto::Problem;
@@ -11,16 +13,16 @@ use seams::saturating;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::base::error::{EngineError, outcome_unknown};
+use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::base::keyed::{EntryHandle, RefCountedMap};
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::journal::Journal;
 use crate::history::lookup::SettlementLookup;
 use crate::history::names::NameRegistry;
-use crate::history::view::Presenter;
+use crate::history::view::SettlementPresenter;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 use crate::model::visibility::Visibility;
-use crate::settle::direct::DirectSender;
+use crate::settle::direct::DirectTransactionSender;
 use crate::settle::resolver::ProposalLocator;
 
 /// How long an acceptance waits for its proposal, which may have been sent concurrently.
@@ -28,33 +30,33 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Looks up, rejects and withdraws proposals.
 #[derive(Debug)]
-pub(crate) struct Proposals {
+pub(crate) struct ProposalService {
     client: Client,
     journal: Arc<Journal>,
     names: Arc<NameRegistry>,
-    follower: Arc<Follower>,
-    lookup: Arc<SettlementLookup>,
-    direct_sender: Arc<DirectSender>,
-    presenter: Arc<Presenter>,
+    follower: Arc<LedgerFollower>,
+    settlement_lookup: Arc<SettlementLookup>,
+    direct_sender: Arc<DirectTransactionSender>,
+    presenter: Arc<SettlementPresenter>,
     terms_locks: RefCountedMap<Mutex<()>>,
 }
 
-impl Proposals {
+impl ProposalService {
     pub(crate) fn new(
         client: &Client,
         journal: &Arc<Journal>,
         names: &Arc<NameRegistry>,
-        follower: &Arc<Follower>,
+        follower: &Arc<LedgerFollower>,
         lookup: &Arc<SettlementLookup>,
-        direct: &Arc<DirectSender>,
-        presenter: &Arc<Presenter>,
+        direct: &Arc<DirectTransactionSender>,
+        presenter: &Arc<SettlementPresenter>,
     ) -> Arc<Self> {
         Arc::new(Self {
             client: client.clone(),
             journal: Arc::clone(journal),
             names: Arc::clone(names),
             follower: Arc::clone(follower),
-            lookup: Arc::clone(lookup),
+            settlement_lookup: Arc::clone(lookup),
             direct_sender: Arc::clone(direct),
             presenter: Arc::clone(presenter),
             terms_locks: RefCountedMap::default(),
@@ -120,7 +122,7 @@ impl Proposals {
         }
         let open = self.client.proposal(terms, Consistency::Linearizable).await?;
         let record = open
-            .and_then(|open| placeholder_record(&open, self.client.now()))
+            .and_then(|open| placeholder_settlement_record(&open, self.client.now()))
             .filter(|record| visibility.can_see(record));
         record.ok_or_else(|| EngineError::NotProposed(format!("no proposal with terms {terms} is open")))
     }
@@ -134,7 +136,7 @@ impl Proposals {
             ProposalLocator::Terms(terms) => return self.find_by_terms(visibility, terms).await,
             ProposalLocator::Reference(party, reference) => (*party, reference),
         };
-        let record = self.lookup.find(party, reference).await?;
+        let record = self.settlement_lookup.find(party, reference).await?;
         let not_found_message = || {
             format!(
                 "{} has no proposal with the reference {:?}",
@@ -143,7 +145,7 @@ impl Proposals {
             )
         };
         record
-            .filter(|record| record.terms.is_some() && visibility.can_see(record))
+            .filter(|record| record.terms_id.is_some() && visibility.can_see(record))
             .ok_or_else(|| EngineError::NotProposed(not_found_message()))
     }
 
@@ -159,7 +161,7 @@ impl Proposals {
         if let Some(Err(ended)) = record.legs.first().map(|leg| check_proposal_open(&record, &leg.payer)) {
             return ended;
         }
-        let Ok(legs) = self.presenter.legs_text(&record.legs, record.event).await else { return error };
+        let Ok(legs) = self.presenter.legs_text(&record.legs, record.event_kind).await else { return error };
         EngineError::NotProposed(format!("the counterparty's proposal has different terms: {legs}"))
     }
 
@@ -186,7 +188,7 @@ impl Proposals {
         while !is_cancellation_complete(&record, &party, kind) {
             let before = allocations_to_refund(&record, &party, kind);
             record = self.refund_allocations(visibility, signer, kind, record).await?;
-            let was_last = refundable_prefix(&before).len() == before.len();
+            let was_last = allocations_fitting_one_refund(&before).len() == before.len();
             if was_last || allocations_to_refund(&record, &party, kind).len() >= before.len() {
                 break;
             }
@@ -209,11 +211,11 @@ impl Proposals {
             Ok(events) => {
                 let journal_record = self.journal.find_by_terms(terms).await?;
                 let from_events = || {
-                    events.first().and_then(|(event, when)| SettlementRecord::after_event(Some(record), event, *when))
+                    events.first().and_then(|(event, when)| SettlementRecord::apply_event(Some(record), event, *when))
                 };
                 Ok(journal_record
                     .or_else(from_events)
-                    .ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
+                    .ok_or_else(|| outcome_unknown_error("the settlement is not in the journal"))?)
             }
             // Another transaction spent an allocation first, so read the proposal again to check whether it is already
             // refunded.
@@ -240,7 +242,7 @@ pub(crate) fn add_cancellation(
 ) -> Result<TransactionBuilder, EngineError> {
     check_proposal_open(record, party)?;
     let allocations = allocations_to_refund(record, party, kind);
-    let allocations = refundable_prefix(&allocations);
+    let allocations = allocations_fitting_one_refund(&allocations);
     if allocations.is_empty() {
         return Err(no_locked_funds_problem().into());
     }
@@ -258,7 +260,7 @@ pub(crate) fn no_locked_funds_problem() -> Problem {
 
 /// Returns whether the party's rejection or withdrawal is already complete.
 pub(crate) fn is_cancellation_complete(record: &SettlementRecord, party: &Party, kind: EventKind) -> bool {
-    record.event == kind && record.involves(party) && allocations_to_refund(record, party, kind).is_empty()
+    record.event_kind == kind && record.involves(party) && allocations_to_refund(record, party, kind).is_empty()
 }
 
 pub(crate) fn check_proposal_open(record: &SettlementRecord, party: &Party) -> Result<(), EngineError> {
@@ -292,18 +294,18 @@ pub(crate) fn allocation_output((origin, locked): &(Origin, Allocation)) -> Live
 }
 
 /// Builds a placeholder record for an open proposal whose event is unavailable. The record is never shown to users.
-fn placeholder_record(open: &Proposal, now: LogTime) -> Option<SettlementRecord> {
+fn placeholder_settlement_record(open: &Proposal, now: LogTime) -> Option<SettlementRecord> {
     let allocation = |output: &LiveOutput| match output.contract {
         Contract::Allocation(locked) => Some((output.origin, locked)),
         Contract::Position(_) | Contract::Grant(_) => None,
     };
     Some(SettlementRecord {
-        position: 0,
-        event: EventKind::Proposed,
+        journal_position: 0,
+        event_kind: EventKind::Proposed,
         transaction: open.allocations.first()?.origin.transaction,
         batch: 0,
         time: now,
-        terms: Some(open.terms.id()),
+        terms_id: Some(open.terms.id()),
         legs: open.terms.legs.clone(),
         nonce: open.terms.nonce,
         allocations: open.allocations.iter().filter_map(allocation).collect(),

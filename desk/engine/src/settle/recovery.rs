@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::journal::Journal;
 use crate::history::names::NameRegistry;
 use crate::settle::strategies::ContentionStrategies;
@@ -38,7 +38,7 @@ pub(crate) struct StartupRecovery {
     outbox: Outbox,
     journal: Arc<Journal>,
     names: Arc<NameRegistry>,
-    follower: Arc<Follower>,
+    follower: Arc<LedgerFollower>,
     strategies: Arc<ContentionStrategies>,
 }
 
@@ -49,7 +49,7 @@ impl StartupRecovery {
         outbox: &Outbox,
         journal: &Arc<Journal>,
         names: &Arc<NameRegistry>,
-        follower: &Arc<Follower>,
+        follower: &Arc<LedgerFollower>,
         strategies: &Arc<ContentionStrategies>,
     ) -> Self {
         Self {
@@ -72,22 +72,22 @@ impl StartupRecovery {
         // Catch up and verify the ledger's identity first, so that transactions are resubmitted only to the ledger that
         // the journal was built from. Verification is awaited separately, because catching up returns immediately if
         // the ledger is empty.
-        self.catch_up().await;
+        self.wait_for_journal_catch_up().await;
         self.follower.wait_until_ledger_verified().await;
-        let is_own_outbox = self.journal.owns_outbox().await.map_err(DeskFault::Journal)?;
+        let is_own_outbox = self.journal.owns_outbox().await.map_err(DeskFault::JournalFailed)?;
         let finished_transactions =
-            if is_own_outbox { self.complete_outbox().await? } else { self.look_up_outcomes().await? };
-        self.catch_up().await;
+            if is_own_outbox { self.resubmit_outbox_until_resolved().await? } else { self.look_up_outcomes().await? };
+        self.wait_for_journal_catch_up().await;
         for (transaction, _) in finished_transactions.iter().filter(|(_, is_pruned)| *is_pruned) {
             let (id, references) = (transaction.id(), references_of(transaction));
             tracing::warn!(transaction = %id, "the ledger has pruned the outcome of this transaction, or the desk has no key that may read it");
-            self.journal.record_pruned_outcome(id, references).await.map_err(DeskFault::Journal)?;
+            self.journal.record_pruned_outcome(id, references).await.map_err(DeskFault::JournalFailed)?;
         }
         let ids: Vec<_> = finished_transactions.iter().map(|(transaction, _)| transaction.id()).collect();
         let removal_result = try_join_all(ids.iter().map(|id| self.outbox.withdraw(id))).await;
         removal_result.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
         if !is_own_outbox {
-            self.journal.take_outbox_ownership().await.map_err(DeskFault::Journal)?;
+            self.journal.take_outbox_ownership().await.map_err(DeskFault::JournalFailed)?;
         } else if !ids.is_empty() {
             tracing::info!(
                 transactions = ids.len(),
@@ -99,7 +99,7 @@ impl StartupRecovery {
 
     /// Resubmits the outbox's transactions until each is resolved. Returns each transaction and whether its outcome is
     /// unavailable.
-    async fn complete_outbox(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
+    async fn resubmit_outbox_until_resolved(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
         loop {
             if self.names.has_party_files() {
                 Box::pin(self.resubmit_with_current_keys()).await?;
@@ -177,12 +177,12 @@ impl StartupRecovery {
 
     async fn load_outbox(&self) -> Result<Vec<SignedTransaction>, DeskFault> {
         let outbox = self.outbox.clone();
-        let load_result = self.disk.run(move || outbox.kept()).await.map_err(DeskFault::Journal)?;
+        let load_result = self.disk.run(move || outbox.kept()).await.map_err(DeskFault::JournalFailed)?;
         load_result.map_err(|fault| DeskFault::file(&fault.path, fault.source))
     }
 
     /// Waits until the journal has everything that the ledger has acknowledged so far.
-    async fn catch_up(&self) {
+    async fn wait_for_journal_catch_up(&self) {
         let newest = loop {
             match timeout(NO_RESPONSE_WARNING_DELAY, self.client.position(Consistency::Linearizable)).await {
                 Ok(Ok(head)) => break head.batch,
@@ -202,7 +202,7 @@ impl StartupRecovery {
     /// Starts the contention strategies of the parties that have funds locked in open proposals, so that the funds are
     /// refunded when the proposals expire.
     async fn watch_open_proposals(&self) -> Result<(), DeskFault> {
-        let open = self.journal.open_proposals().await.map_err(DeskFault::Journal)?;
+        let open = self.journal.open_proposals().await.map_err(DeskFault::JournalFailed)?;
         for (_, locked) in open.iter().flat_map(|record| &record.allocations) {
             while let Ok(signer) = self.names.signer(&locked.return_to)
                 && self.strategies.get_or_open(&signer, &[locked.asset]).await.is_err()

@@ -16,7 +16,7 @@ use crate::model::record::SettlementRecord;
 
 /// An instruction whose names and amounts are resolved.
 #[derive(Debug, Clone)]
-pub(crate) struct Resolution {
+pub(crate) struct ResolvedOperation {
     pub(crate) party: Party,
     pub(crate) operation: DeskOperation,
 }
@@ -24,7 +24,7 @@ pub(crate) struct Resolution {
 #[derive(Debug, Clone)]
 pub(crate) enum DeskOperation {
     /// A payment, issuance, proposal, acceptance or swap, with the reference that makes it idempotent.
-    WithReference(SettlementReference, LedgerAction),
+    ActionWithReference(SettlementReference, LedgerAction),
     /// Refunds a proposal. The kind is [`EventKind::Rejected`] or [`EventKind::Withdrawn`].
     Cancel(EventKind, ProposalLocator),
 }
@@ -51,16 +51,21 @@ pub(crate) struct Resolver {
     pub(crate) is_dry_run: bool,
     names: Arc<NameRegistry>,
     assets: Arc<AssetCache>,
-    references: ReferenceResolver,
+    reference_resolver: ReferenceResolver,
 }
 
 impl Resolver {
     pub(crate) fn new(names: &Arc<NameRegistry>, assets: &Arc<AssetCache>, references: ReferenceResolver) -> Arc<Self> {
-        Arc::new(Self { is_dry_run: false, names: Arc::clone(names), assets: Arc::clone(assets), references })
+        Arc::new(Self {
+            is_dry_run: false,
+            names: Arc::clone(names),
+            assets: Arc::clone(assets),
+            reference_resolver: references,
+        })
     }
 
-    pub(crate) const fn references(&self) -> &ReferenceResolver {
-        &self.references
+    pub(crate) const fn reference_resolver(&self) -> &ReferenceResolver {
+        &self.reference_resolver
     }
 
     /// Returns a resolver for dry runs. Unlike the normal resolver, it does not record in the journal that an asset's
@@ -69,19 +74,19 @@ impl Resolver {
         Self { is_dry_run: true, ..self.clone() }
     }
 
-    pub(crate) async fn resolve(&self, instruction: &Instruction) -> Result<Resolution, Problem> {
-        let party = self.names.party("party", &instruction.party)?;
+    pub(crate) async fn resolve(&self, instruction: &Instruction) -> Result<ResolvedOperation, Problem> {
+        let party = self.names.resolve_party("party", &instruction.party)?;
         let operation = match instruction.action {
             InstructionAction::Pay => {
                 instruction.allow_only_fields(&["reference", "counterparty", "deliver"])?;
                 let (reference, receiver) =
                     (self.resolve_reference(instruction, party).await?, self.resolve_counterparty(instruction, party)?);
-                DeskOperation::WithReference(
+                DeskOperation::ActionWithReference(
                     reference,
                     LedgerAction::Pay(self.resolve_leg("deliver", &instruction.deliver, party, receiver).await?),
                 )
             }
-            InstructionAction::Issue => DeskOperation::WithReference(
+            InstructionAction::Issue => DeskOperation::ActionWithReference(
                 self.resolve_reference(instruction, party).await?,
                 self.resolve_issue(instruction, party).await?,
             ),
@@ -91,9 +96,9 @@ impl Resolver {
                     (self.resolve_reference(instruction, party).await?, self.resolve_legs(instruction, party).await?);
                 let terms = Terms::referenced(vec![delivered, received], &party, &reference);
                 let terms = Terms { nonce: instruction.further.terms_nonce.unwrap_or(terms.nonce), ..terms };
-                DeskOperation::WithReference(reference, LedgerAction::Propose(terms, instruction.expires_in()?))
+                DeskOperation::ActionWithReference(reference, LedgerAction::Propose(terms, instruction.expires_in()?))
             }
-            InstructionAction::Accept => DeskOperation::WithReference(
+            InstructionAction::Accept => DeskOperation::ActionWithReference(
                 self.resolve_reference(instruction, party).await?,
                 LedgerAction::Accept(self.resolve_terms_to_accept(instruction, party).await?),
             ),
@@ -106,24 +111,27 @@ impl Resolver {
                 DeskOperation::Cancel(EventKind::Withdrawn, self.resolve_proposal(instruction, party).await?)
             }
         };
-        Ok(Resolution { party, operation })
+        Ok(ResolvedOperation { party, operation })
     }
 
     async fn resolve_reference(&self, instruction: &Instruction, party: Party) -> Result<SettlementReference, Problem> {
         let forms = instruction.reference()?;
         if instruction.action == InstructionAction::Accept && instruction.terms.is_none() {
             return self
-                .references
+                .reference_resolver
                 .resolve_for_response([party, self.resolve_counterparty(instruction, party)?], &forms)
                 .await;
         }
-        self.references.resolve_for_submission(party, &forms).await
+        self.reference_resolver.resolve_for_submission(party, &forms).await
     }
 
     async fn resolve_issue(&self, instruction: &Instruction, party: Party) -> Result<LedgerAction, Problem> {
         instruction.allow_only_fields(&["reference", "counterparty", "deliver"])?;
-        let receiver =
-            instruction.counterparty.as_deref().map(|text| self.names.party("counterparty", text)).transpose()?;
+        let receiver = instruction
+            .counterparty
+            .as_deref()
+            .map(|text| self.names.resolve_party("counterparty", text))
+            .transpose()?;
         let leg = self.resolve_leg("deliver", &instruction.deliver, party, receiver.unwrap_or(party)).await?;
         if leg.asset.issuer != party {
             let issuer = self.names.address_book().party_text(&leg.asset.issuer);
@@ -142,15 +150,17 @@ impl Resolver {
         ])?;
         let (own_reference, [delivered, received]) =
             (self.resolve_reference(instruction, party).await?, self.resolve_legs(instruction, party).await?);
-        let counterparty_reference =
-            self.references.resolve_for_submission(received.payer, &instruction.counterparty_reference()?).await?;
+        let counterparty_reference = self
+            .reference_resolver
+            .resolve_for_submission(received.payer, &instruction.counterparty_reference()?)
+            .await?;
         let terms = Terms::referenced(vec![delivered, received], &party, &own_reference);
         let swap = DeskSwap::new(
             terms,
             [(party, own_reference.clone()), (received.payer, counterparty_reference)],
             &instruction.further,
         );
-        Ok(DeskOperation::WithReference(own_reference, LedgerAction::Swap(Box::new(swap))))
+        Ok(DeskOperation::ActionWithReference(own_reference, LedgerAction::Swap(Box::new(swap))))
     }
 
     async fn resolve_terms_to_accept(&self, instruction: &Instruction, party: Party) -> Result<TermsId, Problem> {
@@ -167,18 +177,22 @@ impl Resolver {
         ])?;
         let [delivered, received] = self.resolve_legs(instruction, party).await?;
         let counterparty_reference =
-            self.references.stored_spelling(received.payer, &instruction.counterparty_reference()?).await?;
+            self.reference_resolver.stored_spelling(received.payer, &instruction.counterparty_reference()?).await?;
         Ok(Terms::referenced(vec![received, delivered], &received.payer, &counterparty_reference).id())
     }
 
     /// Returns the proposer and reference that identify the proposal to accept, for an acceptance that has no `terms`
     /// field.
-    pub(crate) async fn intended_proposal(&self, instruction: &Instruction, party: Party) -> Option<ProposalLocator> {
+    pub(crate) async fn locate_proposal_to_accept(
+        &self,
+        instruction: &Instruction,
+        party: Party,
+    ) -> Option<ProposalLocator> {
         let (proposer, forms) =
             (self.resolve_counterparty(instruction, party).ok()?, instruction.counterparty_reference().ok()?);
         Some(ProposalLocator::Reference(
             proposer,
-            self.references.resolve_for_lookup(proposer, &forms).await.ok()?,
+            self.reference_resolver.resolve_for_lookup(proposer, &forms).await.ok()?,
         ))
     }
 
@@ -196,7 +210,7 @@ impl Resolver {
         };
         Ok(ProposalLocator::Reference(
             proposer,
-            self.references.resolve_for_lookup(proposer, &instruction.reference()?).await?,
+            self.reference_resolver.resolve_for_lookup(proposer, &instruction.reference()?).await?,
         ))
     }
 
@@ -208,8 +222,9 @@ impl Resolver {
     }
 
     fn resolve_counterparty(&self, instruction: &Instruction, party: Party) -> Result<Party, Problem> {
-        let counterparty =
-            self.names.party("counterparty", required_field("counterparty", instruction.counterparty.as_deref())?)?;
+        let counterparty = self
+            .names
+            .resolve_party("counterparty", required_field("counterparty", instruction.counterparty.as_deref())?)?;
         if counterparty == party {
             Err(Problem::bad_request("counterparty", "must differ from the party"))
         } else {
@@ -262,12 +277,12 @@ pub(crate) fn record_matches_action(
         LedgerAction::Swap(swap) => return swap.matches_settlement(record),
         // Also treat a proposal as a harmless resubmission if its trade has already settled, for example as a swap or
         // from a trade file.
-        LedgerAction::Propose(terms, _) if record.has_legs(&terms.legs) && record.event == EventKind::Settled => {
+        LedgerAction::Propose(terms, _) if record.has_legs(&terms.legs) && record.event_kind == EventKind::Settled => {
             return record.is_initiated_by(party, reference)
-                || record.event_with_reference(party, reference) == Some(EventKind::Proposed);
+                || record.event_kind_for_reference(party, reference) == Some(EventKind::Proposed);
         }
         LedgerAction::Propose(terms, _) => (EventKind::Proposed, record.has_legs(&terms.legs)),
-        LedgerAction::Accept(terms) => (EventKind::Settled, record.terms == Some(*terms)),
+        LedgerAction::Accept(terms) => (EventKind::Settled, record.terms_id == Some(*terms)),
     };
-    is_same && record.event_with_reference(party, reference) == Some(kind)
+    is_same && record.event_kind_for_reference(party, reference) == Some(kind)
 }

@@ -19,7 +19,7 @@ use crate::model::visibility::Visibility;
 
 const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 /// The maximum number of items in a list-valued setting.
-const ITEMS_MAX: usize = 10_000;
+const ITEMS_PER_SETTING_MAX: usize = 10_000;
 
 /// Settings for queued instructions. In an update, omitted fields are unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -76,14 +76,15 @@ pub(crate) struct SettlementRules {
     /// The netting rate of each asset, as the administrator wrote it.
     pub(crate) netting_rates: BTreeMap<AssetType, String>,
     pub(crate) approval_thresholds: BTreeMap<AssetType, Quantity>,
-    pub(crate) tolerances: BTreeMap<(Party, AssetType), Quantity>,
+    pub(crate) cash_matching_tolerances: BTreeMap<(Party, AssetType), Quantity>,
     pub(crate) netting_groups: Vec<BTreeSet<Party>>,
 }
 
 impl SettlementRules {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let BusinessDays { zone, closed_weekdays, holidays } = &self.business_days;
-        let format_1 = (zone.to_string(), &self.approval_thresholds, &self.tolerances, &self.netting_groups);
+        let format_1 =
+            (zone.to_string(), &self.approval_thresholds, &self.cash_matching_tolerances, &self.netting_groups);
         canonical_bytes(&(
             format_1,
             self.revision,
@@ -107,7 +108,7 @@ impl SettlementRules {
             daily_approval_thresholds: daily_approval_above,
             netting_rates,
             approval_thresholds: approval_above,
-            tolerances,
+            cash_matching_tolerances: tolerances,
             netting_groups,
         })
     }
@@ -150,20 +151,22 @@ impl SettlementRules {
                         format!("has an invalid rate for {asset}: write a number from 1e-18 to 1e18, such as 0.0067");
                     return Err(Problem::bad_request("netting_rates", reason));
                 }
-                let previous = rules.netting_rates.insert(names.asset("netting_rates", asset)?, rate.trim().to_owned());
+                let previous =
+                    rules.netting_rates.insert(names.resolve_asset("netting_rates", asset)?, rate.trim().to_owned());
                 reject_duplicate("netting_rates", asset, previous)?;
             }
         }
         if let Some(tolerances) = check_length("tolerances", change.tolerances.as_deref())? {
-            rules.tolerances.clear();
+            rules.cash_matching_tolerances.clear();
             for CashTolerance { party, amount } in tolerances {
                 let (asset, limit) = parse_non_negative_amount(assets, "tolerances", amount).await?;
-                let account = (names.party("tolerances", party)?, asset);
-                reject_duplicate("tolerances", amount, rules.tolerances.insert(account, limit))?;
+                let account = (names.resolve_party("tolerances", party)?, asset);
+                reject_duplicate("tolerances", amount, rules.cash_matching_tolerances.insert(account, limit))?;
             }
         }
         if let Some(groups) = check_length("netting_groups", change.netting_groups.as_deref())? {
-            let group = |group: &Vec<String>| group.iter().map(|party| names.party("netting_groups", party)).collect();
+            let group =
+                |group: &Vec<String>| group.iter().map(|party| names.resolve_party("netting_groups", party)).collect();
             rules.netting_groups = groups.iter().map(group).collect::<Result<_, _>>()?;
         }
         Ok(rules)
@@ -180,7 +183,8 @@ impl SettlementRules {
         for (asset, limit) in &self.approval_thresholds {
             approval_above.push(assets.amount_text(asset, limit).await?);
         }
-        for ((party, asset), limit) in self.tolerances.iter().filter(|((party, _), _)| visibility.includes_party(party))
+        for ((party, asset), limit) in
+            self.cash_matching_tolerances.iter().filter(|((party, _), _)| visibility.includes_party(party))
         {
             let amount = assets.amount_text(asset, limit).await?;
             tolerances.push(CashTolerance { party: book.party_text(party), amount });
@@ -241,8 +245,8 @@ fn update_business_days(mut days: BusinessDays, change: &DaySettings) -> Result<
 }
 
 fn check_length<'a, T>(field: &str, items: Option<&'a [T]>) -> Result<Option<&'a [T]>, Problem> {
-    match items.is_some_and(|items| items.len() > ITEMS_MAX) {
-        true => Err(Problem::bad_request(field, format!("must have at most {ITEMS_MAX} items"))),
+    match items.is_some_and(|items| items.len() > ITEMS_PER_SETTING_MAX) {
+        true => Err(Problem::bad_request(field, format!("must have at most {ITEMS_PER_SETTING_MAX} items"))),
         false => Ok(items),
     }
 }
@@ -260,8 +264,8 @@ pub(crate) async fn parse_non_negative_amount(
     if let Some(asset) = assets.asset_of_zero_amount(text) {
         return Ok((asset, Quantity::ZERO));
     }
-    assets.refresh_asset_in_amount(Some(text)).await?;
-    let (asset, quantity) = assets.amount(field, text).await?;
+    assets.find_unknown_asset_in_amount(Some(text)).await?;
+    let (asset, quantity) = assets.resolve_amount(field, text).await?;
     match quantity <= QUANTITY_MAX {
         true => Ok((asset, quantity)),
         false => Err(Problem::bad_request(field, "has more than 10^30 minor units")),

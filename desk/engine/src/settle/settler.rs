@@ -22,25 +22,25 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use super::gate::UsedReference;
+use super::gate::ImmediateInstructionReference;
 use super::resolver::check_record_matches_action;
-use crate::base::error::{EngineError, outcome_unknown};
+use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::base::keyed::RefCountedMap;
 use crate::base::recent_activity::RecentActivity;
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::journal::Journal;
 use crate::history::lookup::SettlementLookup;
 use crate::history::names::NameRegistry;
-use crate::history::view::{Presenter, SettlementView};
+use crate::history::view::{SettlementPresenter, SettlementView};
 use crate::model::caller::Caller;
 use crate::model::instruction::{Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
 use crate::settle::decimals::{DecimalsGuard, ResolvedInstruction};
-use crate::settle::direct::DirectSender;
+use crate::settle::direct::DirectTransactionSender;
 use crate::settle::gate::SettlementGate;
 use crate::settle::ordering::{InstructionSequencer, OrderingKey, OrderingKeyUse, OrderingTicket};
-use crate::settle::proposals::Proposals;
-use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, Resolution, Resolver};
+use crate::settle::proposals::ProposalService;
+use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, ResolvedOperation, Resolver};
 use crate::settle::strategies::ContentionStrategies;
 
 pub(crate) use netting::NettingFailure;
@@ -49,7 +49,7 @@ pub(crate) use netting::NettingFailure;
 /// funds or for a node.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
 /// The maximum number of instructions in flight. Further instructions wait. Each takes a few kilobytes.
-const IN_FLIGHT_MAX: usize = 32_768;
+const IN_FLIGHT_INSTRUCTIONS_MAX: usize = 32_768;
 
 /// A handle to an in-flight instruction. Dropping the handle does not cancel the instruction.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl PendingInstruction {
     /// # Errors
     /// Fails if the instruction failed or has no outcome by the deadline.
     pub async fn result(self) -> Result<SettlementView, EngineError> {
-        let timeout_error = || Err(outcome_unknown("the instruction has no outcome yet").into());
+        let timeout_error = || Err(outcome_unknown_error("the instruction has no outcome yet").into());
         timeout_at(self.deadline, self.task).await.ok().and_then(Result::ok).unwrap_or_else(timeout_error)
     }
 }
@@ -79,8 +79,8 @@ pub struct Settler {
     decimals_guard: Arc<DecimalsGuard>,
     gate: Arc<SettlementGate>,
     committer: Committer,
-    proposals: Arc<Proposals>,
-    presenter: Arc<Presenter>,
+    proposals: Arc<ProposalService>,
+    presenter: Arc<SettlementPresenter>,
     recent_activity: Arc<RecentActivity>,
     in_flight_permits: Arc<Semaphore>,
     sequencer: Arc<InstructionSequencer>,
@@ -93,7 +93,7 @@ impl Settler {
         decimals: &Arc<DecimalsGuard>,
         gate: &Arc<SettlementGate>,
         committer: Committer,
-        presenter: &Arc<Presenter>,
+        presenter: &Arc<SettlementPresenter>,
         recent_activity: &Arc<RecentActivity>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -106,7 +106,7 @@ impl Settler {
             committer,
             presenter: Arc::clone(presenter),
             recent_activity: Arc::clone(recent_activity),
-            in_flight_permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            in_flight_permits: Arc::new(Semaphore::new(IN_FLIGHT_INSTRUCTIONS_MAX)),
             sequencer: Arc::default(),
         })
     }
@@ -151,7 +151,7 @@ impl Settler {
 
     /// Whether any immediate instruction is in flight.
     pub(crate) fn is_busy(&self) -> bool {
-        self.in_flight_permits.available_permits() < IN_FLIGHT_MAX
+        self.in_flight_permits.available_permits() < IN_FLIGHT_INSTRUCTIONS_MAX
     }
 
     /// Returns whether the contention strategies configured for both assets support single-transaction swaps.
@@ -173,21 +173,22 @@ impl Settler {
             |key_use| key(counterparty.as_ref(), counterparty_reference.as_ref().or(reference.as_ref()), key_use);
         let keys = match action {
             InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Propose => {
-                [own_key(OrderingKeyUse::Introduces), None]
+                [own_key(OrderingKeyUse::SettlesOrProposes), None]
             }
             InstructionAction::Swap => {
-                [own_key(OrderingKeyUse::Introduces), counterparty_key(OrderingKeyUse::Introduces)]
+                [own_key(OrderingKeyUse::SettlesOrProposes), counterparty_key(OrderingKeyUse::SettlesOrProposes)]
             }
             InstructionAction::Accept => {
-                [counterparty_key(OrderingKeyUse::Accepts), own_key(OrderingKeyUse::Introduces)]
+                [counterparty_key(OrderingKeyUse::Accepts), own_key(OrderingKeyUse::SettlesOrProposes)]
             }
             InstructionAction::Reject => [counterparty_key(OrderingKeyUse::Cancels), None],
             InstructionAction::Withdraw => [own_key(OrderingKeyUse::Cancels), None],
         };
         if is_injected(InjectedBug::SameReferenceItemsReordered) {
-            return Arc::<InstructionSequencer>::default().issue_ticket([], ordering_use_of_terms(*action).is_some());
+            return Arc::<InstructionSequencer>::default()
+                .issue_ticket([], ordering_key_use_for_action(*action).is_some());
         }
-        self.sequencer.issue_ticket(keys.into_iter().flatten(), ordering_use_of_terms(*action).is_some())
+        self.sequencer.issue_ticket(keys.into_iter().flatten(), ordering_key_use_for_action(*action).is_some())
     }
 
     /// Waits for earlier instructions with the same reference or terms. Even an instruction that will fail must wait,
@@ -198,28 +199,29 @@ impl Settler {
         caller: &Arc<dyn Caller>,
         instruction: &Instruction,
     ) -> Result<(), Problem> {
-        if let Some(key_use) = ordering_use_of_terms(instruction.action) {
+        if let Some(key_use) = ordering_key_use_for_action(instruction.action) {
             ticket.register_terms(Box::pin(self.resolve_terms_id(instruction)).await, key_use).await;
         }
         let Some(unknown) = ticket.wait(caller).await.into_iter().find(|unknown| **unknown != *instruction) else {
             return Ok(());
         };
         ticket.mark_outcome_unknown(unknown, caller);
-        Err(outcome_unknown(
+        Err(outcome_unknown_error(
             "an earlier instruction for the same settlement has no outcome yet: resubmit that instruction first",
         ))
     }
 
     async fn resolve_terms_id(&self, instruction: &Instruction) -> Option<TermsId> {
         match &self.resolver.for_dry_run().resolve(instruction).await.ok()?.operation {
-            DeskOperation::WithReference(_, LedgerAction::Pay(_) | LedgerAction::Issue(_) | LedgerAction::Swap(_)) => {
-                None
-            }
-            DeskOperation::WithReference(_, LedgerAction::Propose(terms, _)) => Some(terms.id()),
-            DeskOperation::WithReference(_, LedgerAction::Accept(terms))
+            DeskOperation::ActionWithReference(
+                _,
+                LedgerAction::Pay(_) | LedgerAction::Issue(_) | LedgerAction::Swap(_),
+            ) => None,
+            DeskOperation::ActionWithReference(_, LedgerAction::Propose(terms, _)) => Some(terms.id()),
+            DeskOperation::ActionWithReference(_, LedgerAction::Accept(terms))
             | DeskOperation::Cancel(_, ProposalLocator::Terms(terms)) => Some(*terms),
             DeskOperation::Cancel(_, ProposalLocator::Reference(party, reference)) => {
-                self.committer.journal.find_by_reference(*party, reference).await.ok()??.terms
+                self.committer.journal.find_by_reference(*party, reference).await.ok()??.terms_id
             }
         }
     }
@@ -231,7 +233,7 @@ impl Settler {
         instruction: &Instruction,
         mut ticket: OrderingTicket,
     ) -> Result<SettlementView, EngineError> {
-        let (recorded, started_at) = (caller.record_start(index, instruction), Instant::now());
+        let (recorded, started_at) = (caller.record_instruction_start(index, instruction), Instant::now());
         let wait_result = self.wait_for_predecessors(&mut ticket, caller, instruction).await;
         recorded?;
         let result = match wait_result {
@@ -245,9 +247,9 @@ impl Settler {
         if result.is_ok() {
             self.recent_activity.record_instruction(self.client.now(), started_at.elapsed());
         }
-        caller.record_end(index, instruction, result.as_ref().map(|(_, record)| record.transaction));
+        caller.record_instruction_result(index, instruction, result.as_ref().map(|(_, record)| record.transaction));
         let (party, record) = result?;
-        Ok(self.presenter.view(&record, Some(party)).await.map_err(outcome_unknown)?)
+        Ok(self.presenter.view(&record, Some(party)).await.map_err(outcome_unknown_error)?)
     }
 
     async fn execute(
@@ -262,9 +264,10 @@ impl Settler {
                 ResolvedInstruction::Resolved(resolution) => resolution,
                 ResolvedInstruction::AlreadySettled(resolution, record) => return Ok((resolution.party, *record)),
             };
-        let used_references = UsedReference::from_resolution(&**caller, &resolution, &instruction.further);
+        let used_references =
+            ImmediateInstructionReference::list_for_instruction(&**caller, &resolution, &instruction.further);
         let guard = self.gate.register_in_flight(&used_references).await;
-        self.gate.check(&used_references).await?;
+        self.gate.check_references_unblocked(&used_references).await?;
         let result = self
             .submit(&*self.gate.enforce_approval_thresholds(caller, &used_references), instruction, resolution)
             .await;
@@ -276,22 +279,23 @@ impl Settler {
         &self,
         caller: &dyn Caller,
         instruction: &Instruction,
-        Resolution { party, operation }: Resolution,
+        ResolvedOperation { party, operation }: ResolvedOperation,
     ) -> Result<(Party, SettlementRecord), EngineError> {
         let signer = || {
             caller.check_may_act_for(&party)?;
             self.names.signer(&party)
         };
         let record = match operation {
-            DeskOperation::WithReference(_, LedgerAction::Swap(swap)) => {
+            DeskOperation::ActionWithReference(_, LedgerAction::Swap(swap)) => {
                 Box::pin(self.committer.swap_at_most_once(&self.names, caller, &swap)).await?
             }
-            DeskOperation::WithReference(reference, action) => {
+            DeskOperation::ActionWithReference(reference, action) => {
                 let second = instruction.further.second_reference.as_ref();
                 match self.committer.commit_at_most_once(caller, &signer()?, reference, second, &action).await {
                     Ok(record) => record,
                     Err(error) => {
-                        let intended_proposal = Box::pin(self.resolver.intended_proposal(instruction, party)).await;
+                        let intended_proposal =
+                            Box::pin(self.resolver.locate_proposal_to_accept(instruction, party)).await;
                         return Err(Box::pin(self.proposals.explain_mismatch(
                             &caller.visibility(),
                             error,
@@ -311,10 +315,10 @@ impl Settler {
 
 /// Classifies an action as proposing, accepting or cancelling terms, which determines the earlier instructions that it
 /// must wait for. Returns `None` for payments, issuances and swaps.
-const fn ordering_use_of_terms(action: InstructionAction) -> Option<OrderingKeyUse> {
+const fn ordering_key_use_for_action(action: InstructionAction) -> Option<OrderingKeyUse> {
     match action {
         InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Swap => None,
-        InstructionAction::Propose => Some(OrderingKeyUse::Introduces),
+        InstructionAction::Propose => Some(OrderingKeyUse::SettlesOrProposes),
         InstructionAction::Accept => Some(OrderingKeyUse::Accepts),
         InstructionAction::Reject | InstructionAction::Withdraw => Some(OrderingKeyUse::Cancels),
     }
@@ -324,12 +328,12 @@ const fn ordering_use_of_terms(action: InstructionAction) -> Option<OrderingKeyU
 #[derive(Debug)]
 pub(crate) struct Committer {
     journal: Arc<Journal>,
-    follower: Arc<Follower>,
-    lookup: Arc<SettlementLookup>,
-    proposals: Arc<Proposals>,
+    follower: Arc<LedgerFollower>,
+    settlement_lookup: Arc<SettlementLookup>,
+    proposals: Arc<ProposalService>,
     strategies: Arc<ContentionStrategies>,
-    direct_sender: Arc<DirectSender>,
-    presenter: Arc<Presenter>,
+    direct_sender: Arc<DirectTransactionSender>,
+    presenter: Arc<SettlementPresenter>,
     /// Per-reference locks, so that only one instruction uses a reference at a time.
     reference_locks: RefCountedMap<Mutex<()>>,
 }
@@ -337,17 +341,17 @@ pub(crate) struct Committer {
 impl Committer {
     pub(crate) fn new(
         journal: &Arc<Journal>,
-        follower: &Arc<Follower>,
+        follower: &Arc<LedgerFollower>,
         lookup: &Arc<SettlementLookup>,
-        proposals: &Arc<Proposals>,
+        proposals: &Arc<ProposalService>,
         strategies: &Arc<ContentionStrategies>,
-        direct: &Arc<DirectSender>,
-        presenter: &Arc<Presenter>,
+        direct: &Arc<DirectTransactionSender>,
+        presenter: &Arc<SettlementPresenter>,
     ) -> Self {
         Self {
             journal: Arc::clone(journal),
             follower: Arc::clone(follower),
-            lookup: Arc::clone(lookup),
+            settlement_lookup: Arc::clone(lookup),
             proposals: Arc::clone(proposals),
             strategies: Arc::clone(strategies),
             direct_sender: Arc::clone(direct),
@@ -367,12 +371,12 @@ impl Committer {
         let party = signer.party();
         let lock = self.reference_locks.acquire(*NoteId::of_reference(&party, &reference).as_bytes());
         let _guard = lock.lock().await;
-        let mut existing = self.lookup.find_for_own_party(party, party, &reference).await?;
+        let mut existing = self.settlement_lookup.find_for_own_party(party, party, &reference).await?;
         if existing.is_some() {
             // Catch up with the ledger and read the record again, because a proposal may no longer be open, or a
             // restore from backup may have undone the settlement.
-            Box::pin(self.follower.wait_until_caught_up()).await.map_err(outcome_unknown)?;
-            existing = self.lookup.find_for_own_party(party, party, &reference).await?;
+            Box::pin(self.follower.wait_until_caught_up()).await.map_err(outcome_unknown_error)?;
+            existing = self.settlement_lookup.find_for_own_party(party, party, &reference).await?;
         }
         let record = match existing {
             Some(record) => record,
@@ -381,11 +385,11 @@ impl Committer {
                     .journal
                     .find_by_reference(party, &reference)
                     .await?
-                    .ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?,
+                    .ok_or_else(|| outcome_unknown_error("the settlement is not in the journal"))?,
                 // After a conflict, look up the reference on the ledger, because another desk may have executed the
                 // same instruction and consumed the funds or the proposal.
                 Err(error) if error.is_conflict() => {
-                    Box::pin(self.lookup.find_on_ledger(party, &reference)).await?.ok_or(error)?
+                    Box::pin(self.settlement_lookup.find_on_ledger(party, &reference)).await?.ok_or(error)?
                 }
                 Err(error) => return Err(error),
             },

@@ -22,32 +22,32 @@ use proto::Problem;
 
 use crate::base::error::EngineError;
 use crate::history::assets::AssetCache;
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::lookup::SettlementLookup;
-use crate::history::view::Presenter;
+use crate::history::view::SettlementPresenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::Instruction;
 use crate::model::record::{SettlementRecord, format_rfc3339};
 use crate::settle::decimals::DecimalsGuard;
 use crate::settle::direct::{description_conflict_error, require_committed, settlement_events};
-use crate::settle::proposals::{Proposals, add_cancellation};
-use crate::settle::resolver::{DeskOperation, LedgerAction, Resolution};
+use crate::settle::proposals::{ProposalService, add_cancellation};
+use crate::settle::resolver::{DeskOperation, LedgerAction, ResolvedOperation};
 
 pub use policies::PolicySignature;
 
 /// How long a prepared transaction stays valid, in milliseconds: time for a person to read and sign it.
-const VALIDITY_MS: u64 = 15 * 60 * 1_000;
+const TRANSACTION_VALIDITY_MS: u64 = 15 * 60 * 1_000;
 
 /// The maximum number of transactions that merge a party's positions for one instruction. At this limit, they spend
 /// about 100,000 positions and take about 25 MB in a response.
-const MERGES_MAX: usize = 100;
+const MERGE_TRANSACTIONS_MAX: usize = 100;
 
 /// The unsigned transactions of an instruction.
 #[derive(Debug)]
 pub struct PreparedInstruction {
     /// The transactions that merge the party's positions into larger positions. They must commit in this order, before
     /// `transaction`.
-    pub merges: Vec<Prepared>,
+    pub merge_transactions: Vec<Prepared>,
     /// The transaction that carries out the instruction.
     pub transaction: Prepared,
 }
@@ -58,10 +58,10 @@ pub struct ExternalSigning {
     client: Client,
     assets: Arc<AssetCache>,
     decimals_guard: Arc<DecimalsGuard>,
-    follower: Arc<Follower>,
-    lookup: Arc<SettlementLookup>,
-    proposals: Arc<Proposals>,
-    presenter: Arc<Presenter>,
+    follower: Arc<LedgerFollower>,
+    settlement_lookup: Arc<SettlementLookup>,
+    proposals: Arc<ProposalService>,
+    presenter: Arc<SettlementPresenter>,
 }
 
 impl ExternalSigning {
@@ -69,17 +69,17 @@ impl ExternalSigning {
         client: &Client,
         assets: &Arc<AssetCache>,
         decimals: &Arc<DecimalsGuard>,
-        follower: &Arc<Follower>,
+        follower: &Arc<LedgerFollower>,
         lookup: &Arc<SettlementLookup>,
-        proposals: &Arc<Proposals>,
-        presenter: &Arc<Presenter>,
+        proposals: &Arc<ProposalService>,
+        presenter: &Arc<SettlementPresenter>,
     ) -> Self {
         Self {
             client: client.clone(),
             assets: Arc::clone(assets),
             decimals_guard: Arc::clone(decimals),
             follower: Arc::clone(follower),
-            lookup: Arc::clone(lookup),
+            settlement_lookup: Arc::clone(lookup),
             proposals: Arc::clone(proposals),
             presenter: Arc::clone(presenter),
         }
@@ -95,13 +95,13 @@ impl ExternalSigning {
         caller: &dyn Caller,
         instruction: &Instruction,
     ) -> Result<PreparedInstruction, EngineError> {
-        let (seen_head, mut merges) = (self.decimals_guard.head_if_asset_unused(instruction).await?, Vec::new());
+        let (seen_head, mut merges) = (self.decimals_guard.ledger_head_if_asset_unused(instruction).await?, Vec::new());
         let mut transaction = self.build_transaction(caller, instruction, &mut merges).await?;
         if seen_head.is_some() {
             let body = Body { seen_head, ..transaction.body().clone() };
             transaction = Prepared::decode(&canonical_bytes(&body), &self.client.context().await?)?;
         }
-        Ok(PreparedInstruction { merges, transaction })
+        Ok(PreparedInstruction { merge_transactions: merges, transaction })
     }
 
     async fn build_transaction(
@@ -110,11 +110,11 @@ impl ExternalSigning {
         instruction: &Instruction,
         merges: &mut Vec<Prepared>,
     ) -> Result<Prepared, EngineError> {
-        let Resolution { party, operation } = self.decimals_guard.resolver().resolve(instruction).await?;
+        let ResolvedOperation { party, operation } = self.decimals_guard.resolver().resolve(instruction).await?;
         caller.check_may_act_for(&party)?;
         self.decimals_guard.names().check_readable(&party)?;
         let (reference, action) = match operation {
-            DeskOperation::WithReference(reference, action) => (reference, action),
+            DeskOperation::ActionWithReference(reference, action) => (reference, action),
             DeskOperation::Cancel(kind, name) => {
                 let (record, transaction) = (
                     self.proposals.find_by_locator(&caller.visibility(), &name).await?,
@@ -238,7 +238,7 @@ impl ExternalSigning {
         let settlements = settlement_events(&record, batch, &body).into_iter();
         Ok((
             batch,
-            settlements.filter_map(|(event, time)| SettlementRecord::after_event(None, &event, time)).collect(),
+            settlements.filter_map(|(event, time)| SettlementRecord::apply_event(None, &event, time)).collect(),
         ))
     }
 
@@ -246,12 +246,13 @@ impl ExternalSigning {
         // An externally signed transaction cannot be rebuilt, so fetch the latest validity limit.
         self.client.fetch_cluster().await?;
         let context = self.client.context().await?;
-        let valid_until = self.client.now().plus_millis(VALIDITY_MS.min(context.limits.validity_ms_max / 2));
+        let valid_until =
+            self.client.now().plus_millis(TRANSACTION_VALIDITY_MS.min(context.limits.validity_ms_max / 2));
         Ok(TransactionBuilder::new(Context { valid_until, ..context }))
     }
 
     async fn check_reference_unused(&self, party: Party, reference: &SettlementReference) -> Result<(), EngineError> {
-        let Some(record) = self.lookup.find(party, reference).await? else { return Ok(()) };
+        let Some(record) = self.settlement_lookup.find(party, reference).await? else { return Ok(()) };
         let (status, transaction) = (record.status().name(), record.transaction);
         Err(EngineError::ReferenceTaken(format!(
             "{:?} is {status}: see transaction {transaction}",
@@ -335,8 +336,8 @@ fn add_inputs(
             transaction.spend_all(&inputs);
             return Ok(inputs.len());
         }
-        if merges.len() == MERGES_MAX {
-            let inputs_max = MERGES_MAX * context.limits.inputs_max;
+        if merges.len() == MERGE_TRANSACTIONS_MAX {
+            let inputs_max = MERGE_TRANSACTIONS_MAX * context.limits.inputs_max;
             return Err(Unsettled::Shortage(Shortage::Fragmented { wanted: required, inputs_max }).into());
         }
         let (merge, mut builder) = (

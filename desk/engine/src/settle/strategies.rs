@@ -26,11 +26,11 @@ const SWAP_SETTLERS_MAX: usize = 4_096;
 
 /// Configures the contention strategy used to pay each asset.
 #[derive(Debug, Clone)]
-pub struct StrategyChoice {
-    /// The strategy for assets that are not listed in `by_asset`.
+pub struct ContentionStrategySettings {
+    /// The strategy for assets that are not listed in `asset_overrides`.
     pub default_strategy: StrategyConfig,
     /// Per-asset strategies. The asset names are resolved through the address book.
-    pub by_asset: Vec<(String, StrategyConfig)>,
+    pub asset_overrides: Vec<(String, StrategyConfig)>,
 }
 
 /// Identifies a contention strategy by party and asset. The asset is `None` for the party's default strategy.
@@ -54,10 +54,10 @@ impl ContentionStrategies {
     pub(crate) fn new(
         client: &Client,
         outbox: &Outbox,
-        choice: StrategyChoice,
+        choice: ContentionStrategySettings,
         book: &AddressBook,
     ) -> Result<Arc<Self>, DeskFault> {
-        let StrategyChoice { default_strategy, by_asset } = choice;
+        let ContentionStrategySettings { default_strategy, asset_overrides: by_asset } = choice;
         let is_unsupported =
             |config: &&StrategyConfig| matches!(config, StrategyConfig::Naive | StrategyConfig::Command);
         if let Some(unsupported) =
@@ -95,7 +95,7 @@ impl ContentionStrategies {
         signer: &Arc<dyn Signer>,
         assets: &[AssetType],
     ) -> Result<Arc<dyn Strategy>, Unsettled> {
-        let mut strategy_assets = assets.iter().map(|asset| self.asset_with_own_strategy(*asset));
+        let mut strategy_assets = assets.iter().map(|asset| self.asset_if_strategy_overridden(*asset));
         let first_asset = strategy_assets.next().flatten();
         if strategy_assets.any(|other| other != first_asset) {
             return Err(Unsettled::Unsupported("support assets with different strategies in one settlement"));
@@ -128,7 +128,7 @@ impl ContentionStrategies {
         assets: [AssetType; 2],
     ) -> Result<JointSwaps, Unsettled> {
         let pairs = || self.swap_settlers.lock();
-        let mut key = [0, 1].map(|side| (signers[side].party(), self.asset_with_own_strategy(assets[side])));
+        let mut key = [0, 1].map(|side| (signers[side].party(), self.asset_if_strategy_overridden(assets[side])));
         key.sort();
         if let Some(cached) = pairs().get(&key) {
             return Ok(cached.clone());
@@ -158,14 +158,14 @@ impl ContentionStrategies {
     ) -> Result<Vec<Swapper>, Unsettled> {
         let mut swappers = BTreeMap::<StrategyKey, Swapper>::new();
         for (signer, asset) in accounts {
-            if let Entry::Vacant(entry) = swappers.entry((signer.party(), self.asset_with_own_strategy(asset))) {
+            if let Entry::Vacant(entry) = swappers.entry((signer.party(), self.asset_if_strategy_overridden(asset))) {
                 entry.insert(Box::pin(self.get_or_open(&signer, &[asset])).await?.swapper()?);
             }
         }
         Ok(swappers.into_values().collect())
     }
 
-    fn asset_with_own_strategy(&self, asset: AssetType) -> Option<AssetType> {
+    fn asset_if_strategy_overridden(&self, asset: AssetType) -> Option<AssetType> {
         Some(asset).filter(|asset| self.config_by_asset.contains_key(asset))
     }
 

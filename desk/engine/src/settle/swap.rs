@@ -57,7 +57,10 @@ impl DeskSwap {
     pub(crate) fn matches_settlement(&self, record: &SettlementRecord) -> bool {
         record.status() == SettlementStatus::Settled
             && record.has_legs(&self.terms.legs)
-            && self.references.iter().all(|(party, reference)| record.event_with_reference(party, reference).is_some())
+            && self
+                .references
+                .iter()
+                .all(|(party, reference)| record.event_kind_for_reference(party, reference).is_some())
     }
 
     /// Returns the existing settlement if this swap has already settled. `records` contains the existing record, if

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use client::testkit::LocalLedger;
 use desk_engine::{
-    DeskFault, DeskLocations, Engine, EngineOptions, EventStreamItem, GapCause, InstructionAction, JournalCursor,
-    KeyDirectory, LocalDisk, ReadRequest, StrategyChoice, back_up,
+    ContentionStrategySettings, DeskFault, DeskLocations, Engine, EngineOptions, EventStreamItem, GapCause,
+    InstructionAction, JournalCursor, KeyDirectory, LocalDisk, ReadRequest, back_up,
 };
 use rusqlite::Connection;
 
@@ -33,9 +33,12 @@ fn run_with_keys<T>(
         let options = EngineOptions {
             disk: Arc::new(LocalDisk),
             data_dir: directory.to_owned(),
-            keys: Arc::new(KeyDirectory(keys.to_owned())),
-            address_book: directory.join("address-book.toml"),
-            strategies: StrategyChoice { default_strategy: "serial".parse().unwrap(), by_asset: Vec::new() },
+            key_service: Arc::new(KeyDirectory(keys.to_owned())),
+            address_book_path: directory.join("address-book.toml"),
+            contention_strategies: ContentionStrategySettings {
+                default_strategy: "serial".parse().unwrap(),
+                asset_overrides: Vec::new(),
+            },
             rebuild_journal: false,
         };
         let engine = Engine::open(ledger.client(), options)?;
@@ -72,7 +75,9 @@ fn a_backup_of_a_running_desk_is_complete_and_private_and_catches_up_when_restor
     let back_up_to = |target: &Path| back_up(&directory, DeskLocations::default(), target, &|_, _| ());
     let later = run_with_keys(&ledger, &directory, &keys, async |engine| {
         issue(engine, "A").await;
-        DeskLocations { key_directory: Some(keys.clone()), ..DeskLocations::default() }.record_in(&directory).unwrap();
+        DeskLocations { key_directory: Some(keys.clone()), ..DeskLocations::default() }
+            .write_locations_file(&directory)
+            .unwrap();
         fs::write(directory.join("remarks.txt"), "ours").unwrap();
         assert_eq!(back_up_to(&copy).unwrap().keys, 1);
         issue(engine, "B").await
@@ -176,7 +181,7 @@ fn a_format_1_journal_accepts_old_cursors_and_is_complete_only_if_nothing_was_pr
         let [directory, elsewhere] = ["desk", "other"].map(|name| root.path().join(name));
         let first = run_engine(&ledger, &directory, async |engine| {
             issue(engine, "A").await;
-            let first = engine.journal().last_position().await.unwrap().unwrap();
+            let first = engine.journal().last_event_position().await.unwrap().unwrap();
             issue(engine, "B").await;
             first
         });
@@ -185,9 +190,11 @@ fn a_format_1_journal_accepts_old_cursors_and_is_complete_only_if_nothing_was_pr
             ledger.prune_history();
         }
         let read = run_engine(&ledger, &directory, async |engine| {
-            let request =
-                ReadRequest { after_cursor: Some(JournalCursor::Untagged(first.unwrap())), ..ReadRequest::default() };
-            let mut cursor = engine.event_reader().events(request).await.unwrap();
+            let request = ReadRequest {
+                after_cursor: Some(JournalCursor::LegacyPosition(first.unwrap())),
+                ..ReadRequest::default()
+            };
+            let mut cursor = engine.event_reader().open_event_stream(request).await.unwrap();
             let records = loop {
                 match cursor.next().await.unwrap() {
                     EventStreamItem::Events(records) => break records,

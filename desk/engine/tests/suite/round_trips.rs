@@ -47,12 +47,12 @@ fn issue_of_new_asset(number: u64) -> SettlementRecord {
     let [issuer, receiver] = [9, 1].map(|seed| Key::from_seed([seed; 32]).party());
     let asset = AssetType { issuer, symbol: format!("A{number}").parse().unwrap() };
     SettlementRecord {
-        position: 0,
-        event: EventKind::Issued,
+        journal_position: 0,
+        event_kind: EventKind::Issued,
         transaction: TransactionId::from_bytes([1; 32]),
         batch: 1,
         time: LogTime::ZERO,
-        terms: None,
+        terms_id: None,
         legs: vec![Leg { payer: issuer, receiver, asset, quantity: Quantity::new(1) }],
         nonce: 0,
         allocations: Vec::new(),

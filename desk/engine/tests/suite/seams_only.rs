@@ -9,8 +9,8 @@ use bytes::Bytes;
 use client::testkit::{LocalLedger, Mishap};
 use client::{Client, Key, Signer};
 use desk_engine::{
-    Caller, DeskFault, Engine, EngineError, EngineOptions, FileOptions, Instruction, InstructionAction, KeyService,
-    LineStatus, MemoryDisk, StrategyChoice, UnrestrictedCaller,
+    Caller, ContentionStrategySettings, DeskFault, Engine, EngineError, EngineOptions, FileOptions, Instruction,
+    InstructionAction, KeyService, LineStatus, MemoryDisk, UnrestrictedCaller,
 };
 use futures::{TryStreamExt, stream};
 use ledger::Party;
@@ -49,9 +49,12 @@ pub(crate) fn run_with_client<T>(
             disk: Arc::new(disk.clone()),
             // nothing can be created below this path on a real disk
             data_dir: "/dev/null/desk".into(),
-            keys: Arc::new(SingleKeyService),
-            address_book: "/dev/null/address-book.toml".into(),
-            strategies: StrategyChoice { default_strategy: "shards:4:50".parse().unwrap(), by_asset: Vec::new() },
+            key_service: Arc::new(SingleKeyService),
+            address_book_path: "/dev/null/address-book.toml".into(),
+            contention_strategies: ContentionStrategySettings {
+                default_strategy: "shards:4:50".parse().unwrap(),
+                asset_overrides: Vec::new(),
+            },
             rebuild_journal: false,
         };
         let engine = Engine::open(client(), options).unwrap();
@@ -111,7 +114,8 @@ fn an_engine_reopened_on_an_in_memory_disk_does_not_pay_a_repeated_reference_twi
         assert!(matches!(other, Err(EngineError::ReferenceTaken(_))), "{other:?}");
 
         let file = engine.spool().receive(stream::iter([Ok::<_, Infallible>(Bytes::from(TRADE_FILE))])).await.unwrap();
-        let run = engine.files().run(Arc::new(UnrestrictedCaller), file, FileOptions::default()).await.unwrap();
+        let run =
+            engine.trade_file_service().run(Arc::new(UnrestrictedCaller), file, FileOptions::default()).await.unwrap();
         let reports: Vec<_> = run.reports.try_collect().await.unwrap();
         assert_eq!((reports.len(), reports[0].status), (1, LineStatus::Settled), "{reports:?}");
         assert_eq!(reports[0].settlement.as_ref().unwrap().transaction, paid);

@@ -6,7 +6,7 @@ use super::instruction::{COMMON_ID_PATH, FACE_AMOUNT_PATH, MOVEMENT_TYPE_PATH, P
 use super::messages::{CANCELLATION_ROOT_ELEMENT, IsoMessage};
 use crate::date::CalendarDay;
 use crate::line::TextAmount;
-use crate::mapping::InterpretationReport;
+use crate::mapping::FieldMappingReport;
 use crate::outcome::{LineOutcome, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference, UnsettledReason};
 
 /// The maximum length of an id, in characters (ISO 20022 type `Max35Text`).
@@ -24,7 +24,7 @@ pub(super) const AMOUNT_DECIMALS_MAX: usize = 5;
 
 /// Returns the start of an XML response file. A file with several messages gets a non-standard `Messages` root element.
 /// The report of which elements were read is written as an XML comment, because ISO 20022 has no field for it.
-pub(crate) fn response_prologue(message_count: u64, reading: Option<&InterpretationReport>) -> String {
+pub(crate) fn response_prologue(message_count: u64, reading: Option<&FieldMappingReport>) -> String {
     let comment = reading.map(|reading| format!("<!-- {reading} -->\n")).unwrap_or_default();
     let root = if message_count == 1 { "" } else { "<Messages>\n" };
     format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{comment}{root}")
@@ -37,15 +37,17 @@ pub(crate) const fn response_epilogue(message_count: u64) -> &'static str {
 impl IsoMessage {
     /// Returns the response to this message as a `Document` element on one line.
     pub(crate) fn response_xml(&self, outcome: &LineOutcome, today: CalendarDay) -> String {
-        let (version, body) = match outcome.status == LineStatus::Settled && self.name != CANCELLATION_ROOT_ELEMENT {
-            true => ("025.001.11", wrap_in_path("SctiesSttlmTxConf", &self.confirmation_xml(outcome, today))),
-            false => ("024.001.12", wrap_in_path("SctiesSttlmTxStsAdvc", &self.status_advice_xml(outcome))),
-        };
+        let (version, body) =
+            match outcome.status == LineStatus::Settled && self.root_element_name != CANCELLATION_ROOT_ELEMENT {
+                true => ("025.001.11", wrap_in_path("SctiesSttlmTxConf", &self.confirmation_xml(outcome, today))),
+                false => ("024.001.12", wrap_in_path("SctiesSttlmTxStsAdvc", &self.status_advice_xml(outcome))),
+            };
         format!("<Document xmlns=\"urn:iso:std:iso:20022:tech:xsd:sese.{version}\">{body}</Document>\n")
     }
 
     fn status_advice_xml(&self, outcome: &LineOutcome) -> String {
-        let detail = outcome.code.map_or_else(|| outcome.detail.clone(), |code| format!("{code} {}", outcome.detail));
+        let detail =
+            outcome.error_code.map_or_else(|| outcome.detail.clone(), |code| format!("{code} {}", outcome.detail));
         let detail = text_element("AddtlRsnInf", &truncate_middle(&detail), REASON_CHARACTERS_MAX);
         let reason = |path, code| wrap_in_path(path, &(wrap_in_path("Cd/Cd", code) + &detail));
         let accepted_status = wrap_in_path("PrcgSts/AckdAccptd/NoSpcfdRsn", "NORE");
@@ -62,11 +64,13 @@ impl IsoMessage {
             TradeDifference::ReceivedAsset => by_direction("NCRR", "DSEC"),
             TradeDifference::DeliveredQuantity => by_direction("DQUA", "DMON"),
             TradeDifference::ReceivedQuantity => by_direction("DMON", "DQUA"),
-            TradeDifference::BothQuantities | TradeDifference::QuantityKind => "DQUA",
+            TradeDifference::BothQuantities | TradeDifference::UnitsVersusFaceAmount => "DQUA",
             TradeDifference::Date => "DDAT",
         };
-        let identification =
-            wrap_in_path("TxId", &(self.owner_transaction_id_element() + &self.copy_element(COMMON_ID_PATH, "CmonId")));
+        let identification = wrap_in_path(
+            "TxId",
+            &(self.owner_transaction_id_element() + &self.copy_element_as_xml(COMMON_ID_PATH, "CmonId")),
+        );
         let proprietary = |code: &str| {
             wrap_in_path(
                 "PrcgSts/Prtry",
@@ -74,12 +78,12 @@ impl IsoMessage {
                     + &wrap_in_path("PrtryRsn", &detail)),
             )
         };
-        if self.name == CANCELLATION_ROOT_ELEMENT && outcome.settled_amounts.is_some() {
+        if self.root_element_name == CANCELLATION_ROOT_ELEMENT && outcome.settled_amounts.is_some() {
             // Respond with `DSET`, the sese.027 code for denying a cancellation because the instruction has already
             // settled.
             return identification + &proprietary("DSET");
         }
-        if self.name == CANCELLATION_ROOT_ELEMENT
+        if self.root_element_name == CANCELLATION_ROOT_ELEMENT
             && outcome.status == LineStatus::Failed
             && !outcome.is_outcome_unknown
             && outcome.reason.is_none()
@@ -122,11 +126,11 @@ impl IsoMessage {
                 accepted_status + &pending(by_direction("CMON", "CLAC"))
             }
             (_, Some(UnsettledReason::Mismatch(difference))) => unmatched(code_of(difference)),
-            (LineStatus::Open, Some(UnsettledReason::ReferenceMismatch)) => {
+            (LineStatus::AwaitingCounterparty, Some(UnsettledReason::ReferenceMismatch)) => {
                 let reasons = reason("Rsn", "IIND") + &wrap_in_path("Rsn/Cd/Cd", "CMIS");
                 accepted_status + &wrap_in_path("MtchgSts/Umtchd", &reasons)
             }
-            (LineStatus::Open, _) => accepted_status + &unmatched("CMIS"),
+            (LineStatus::AwaitingCounterparty, _) => accepted_status + &unmatched("CMIS"),
             (_, Some(UnsettledReason::Cancelled)) => reason("PrcgSts/Canc/Rsn", "CANI"),
             (LineStatus::NotDue, Some(UnsettledReason::Held)) => pending("PREA"),
             (LineStatus::NotDue, _) => pending("FUTU"),
@@ -139,16 +143,16 @@ impl IsoMessage {
     fn confirmation_xml(&self, outcome: &LineOutcome, today: CalendarDay) -> String {
         let identification = [
             self.owner_transaction_id_element(),
-            self.copy_element(MOVEMENT_TYPE_PATH, "SctiesMvmntTp"),
-            self.copy_element(PAYMENT_TYPE_PATH, "Pmt"),
-            self.copy_element(COMMON_ID_PATH, "CmonId"),
+            self.copy_element_as_xml(MOVEMENT_TYPE_PATH, "SctiesMvmntTp"),
+            self.copy_element_as_xml(PAYMENT_TYPE_PATH, "Pmt"),
+            self.copy_element_as_xml(COMMON_ID_PATH, "CmonId"),
         ];
         let [securities, cash] = self.settled_legs(outcome);
         let amount = cash.as_ref().and_then(|cash| self.settled_amount_element(cash));
         let cash_note = cash.filter(|_| amount.is_none()).map(|cash| format!(", against {cash}")).unwrap_or_default();
         let warning = if outcome.may_be_duplicate { DUPLICATE_WARNING } else { "" };
         // A transaction id is too long for the standard's id elements, so it goes in the additional details.
-        let details = match &outcome.transaction {
+        let details = match &outcome.transaction_id_and_time {
             Some((id, time)) => {
                 text_element("FctvSttlmDt/Dt/DtTm", time, ID_CHARACTERS_MAX)
                     + &text_element(
@@ -175,7 +179,7 @@ impl IsoMessage {
                         .map(|code| text_element("Tp/Cd", code, CODE_CHARACTERS_MAX));
                     let source = self.text_at("FinInstrmId/OthrId/Tp/Prtry").unwrap_or("Seriatim");
                     let source = code.unwrap_or_else(|| text_element("Tp/Prtry", source, ID_CHARACTERS_MAX));
-                    wrap_in_path("OthrId", &(self.copy_element("FinInstrmId/OthrId/Id", "Id") + &source))
+                    wrap_in_path("OthrId", &(self.copy_element_as_xml("FinInstrmId/OthrId/Id", "Id") + &source))
                 }
             };
         let quantity_path = self.quantity_path();
@@ -185,7 +189,7 @@ impl IsoMessage {
         );
         let element = if fits { quantity_path } else { TOKEN_UNITS_PATH }.rsplit('/').next().unwrap_or_default();
         let holding = wrap_in_path(&format!("SttldQty/Qty/{element}"), &quantity)
-            + &self.copy_element("QtyAndAcctDtls/SfkpgAcct/Id", "SfkpgAcct/Id");
+            + &self.copy_element_as_xml("QtyAndAcctDtls/SfkpgAcct/Id", "SfkpgAcct/Id");
         let kind = self.text_at("SttlmParams/SctiesTxTp/Cd").unwrap_or("TRAD");
         [
             wrap_in_path("TxIdDtls", &identification.concat()),
@@ -222,7 +226,7 @@ impl IsoMessage {
         text_element("AcctOwnrTxId", self.instruction_id().unwrap_or("NONREF"), ID_CHARACTERS_MAX)
     }
 
-    fn copy_element(&self, from: &str, to: &str) -> String {
+    fn copy_element_as_xml(&self, from: &str, to: &str) -> String {
         self.text_at(from).map(|text| text_element(to, text, ID_CHARACTERS_MAX)).unwrap_or_default()
     }
 }

@@ -3,7 +3,7 @@
 use super::instruction::party_paths;
 use super::messages::IsoMessage;
 use crate::fault::LineFault;
-use crate::line::{CancellationTarget, DueStatus, FileLine, LineOperation, NameRole, TextAmount};
+use crate::line::{CancellationTarget, DueStatus, FileLine, IdentifierRole, LineOperation, TextAmount};
 
 const MOVEMENT_TYPE_PATH: &str = "AcctOwnrTxId/SctiesSttlmTxId/SctiesMvmntTp";
 
@@ -16,22 +16,19 @@ impl IsoMessage {
         let party = self.party_name("AcctOwnr").or_else(|| self.party_name(&own_side)).map(str::to_owned);
         let (mut line, stated) = match self.parse_cancellation_target() {
             Ok(stated) => (
-                self.line_for_instruction(
-                    DueStatus::Cancelled,
-                    Ok(LineOperation::Cancellation { party: party.clone() }),
-                ),
+                self.build_file_line(DueStatus::Cancelled, Ok(LineOperation::Cancellation { party: party.clone() })),
                 stated,
             ),
-            Err(fault) => (self.line_for_instruction(DueStatus::Held, Err(fault)), CancellationTarget::default()),
+            Err(fault) => (self.build_file_line(DueStatus::Held, Err(fault)), CancellationTarget::default()),
         };
         if let Some(keys) = &mut line.iso_details {
             let name_paths = [
-                ("AcctOwnr", NameRole::Party),
-                (&own_side, NameRole::Party),
-                (&other_side, NameRole::Counterparty),
-                ("", NameRole::Party),
+                ("AcctOwnr", IdentifierRole::Party),
+                (&own_side, IdentifierRole::Party),
+                (&other_side, IdentifierRole::Counterparty),
+                ("", IdentifierRole::Party),
             ];
-            (keys.additional_names, keys.account) = (self.collect_identifiers(&name_paths), self.account_id(""));
+            (keys.additional_identifiers, keys.account) = (self.collect_identifiers(&name_paths), self.account_id(""));
             keys.cancellation_target = Some(Box::new(CancellationTarget { party, ..stated }));
         }
         line

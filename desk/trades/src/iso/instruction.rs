@@ -1,12 +1,12 @@
 //! Interprets an ISO 20022 message as a settlement instruction.
 
 use super::messages::{CANCELLATION_ROOT_ELEMENT, INSTRUCTION_ROOT_ELEMENT, IsoMessage};
-use crate::conventions::Conventions;
+use crate::conventions::FileConventions;
 use crate::date::{self, CalendarDay};
 use crate::fault::{LineFault, quoted};
 use crate::line::{
-    AdditionalName, DueStatus, FileLine, IsoMessageDetails, LineOperation, NameRole, ParsedInstruction, ParsedTrade,
-    QueuedTerms, TextAmount, TradeScope,
+    AdditionalIdentifier, DueStatus, FileLine, IdentifierRole, InstructedSides, IsoMessageDetails, LineOperation,
+    ParsedInstruction, ParsedTrade, QueueingOptions, TextAmount,
 };
 use crate::number;
 
@@ -25,13 +25,13 @@ const ACCOUNT_PATHS: [&str; 4] = ["/LEI", "/SfkpgAcct/Id", "/CshAcct/IBAN", "/Cs
 const WALLET_PATH: &str = "/BlckChainAdrOrWllt/Id";
 
 impl IsoMessage {
-    pub(crate) fn to_file_line(&self, conventions: &mut Conventions) -> FileLine {
-        let mut line = match self.name.as_str() {
+    pub(crate) fn to_file_line(&self, conventions: &mut FileConventions) -> FileLine {
+        let mut line = match self.root_element_name.as_str() {
             INSTRUCTION_ROOT_ELEMENT if self.is_in_namespace("sese.023") => self.parse_instruction(conventions),
             CANCELLATION_ROOT_ELEMENT if self.is_in_namespace("sese.020") => self.parse_cancellation(),
             _ => self.refuse_unsupported_message(),
         };
-        if let Some(code) = &self.copy_code {
+        if let Some(code) = &self.copy_duplicate_code {
             let reason =
                 format!("{} marks this message as a copy for information: send the original message", quoted(code));
             // Clear the reference of a message that is marked as a copy, so that it cannot affect the original message.
@@ -53,7 +53,7 @@ impl IsoMessage {
         self.text_at("TxId").or_else(referenced_id)
     }
 
-    fn parse_instruction(&self, conventions: &mut Conventions) -> FileLine {
+    fn parse_instruction(&self, conventions: &mut FileConventions) -> FileLine {
         let (due, order) = (self.parse_due_status(conventions), self.parse_operation(conventions));
         let order = match (self.fault.clone().map_or(Ok(()), Err), order) {
             (Err(unknown), Err(other)) if other.field != unknown.field => {
@@ -66,22 +66,26 @@ impl IsoMessage {
             .map_or((None, None), |(day, instant)| (Some(day), instant));
         let keys = self.text_at("TxId").map(|instruction| IsoMessageDetails {
             instruction_id: instruction.to_owned(),
-            has_common_id: self.text_at(COMMON_ID_PATH).is_some(),
+            has_common_trade_id: self.text_at(COMMON_ID_PATH).is_some(),
             settlement_date: date,
             is_face_amount: self.text_at(FACE_AMOUNT_PATH).is_some(),
-            additional_names: self.additional_names(),
+            additional_identifiers: self.additional_identifiers(),
             account: self.account_id("QtyAndAcctDtls/"),
             cancellation_target: None,
         });
         let reference = self.text_at(COMMON_ID_PATH).or_else(|| self.text_at("TxId")).map(str::to_owned);
         FileLine {
-            number: self.line,
+            line_number: self.line,
             reference,
             legacy_references: Vec::new(),
             due_status: due.unwrap_or(DueStatus::Now),
             operation: order,
             iso_details: keys,
-            queued_terms: QueuedTerms { settlement_date: date, due_at_ms: instant, ..QueuedTerms::default() },
+            queueing_options: QueueingOptions {
+                settlement_date: date,
+                due_at_ms: instant,
+                ..QueueingOptions::default()
+            },
         }
     }
 
@@ -94,22 +98,22 @@ impl IsoMessage {
             "is not supported{namespace_note}: only sese.023 and sese.020 are read. To hold or release, send the sese.023 \
              again"
         );
-        self.line_for_instruction(DueStatus::Held, Err(LineFault::new(&self.name, reason)))
+        self.build_file_line(DueStatus::Held, Err(LineFault::new(&self.root_element_name, reason)))
     }
 
-    pub(super) fn line_for_instruction(&self, due: DueStatus, order: Result<LineOperation, LineFault>) -> FileLine {
+    pub(super) fn build_file_line(&self, due: DueStatus, order: Result<LineOperation, LineFault>) -> FileLine {
         let reference = self.instruction_id().map(str::to_owned);
         let message = reference
             .clone()
             .map(|instruction| IsoMessageDetails { instruction_id: instruction, ..IsoMessageDetails::default() });
         FileLine {
-            number: self.line,
+            line_number: self.line,
             reference,
             legacy_references: Vec::new(),
             due_status: due,
             operation: order,
             iso_details: message,
-            queued_terms: QueuedTerms::default(),
+            queueing_options: QueueingOptions::default(),
         }
     }
 
@@ -117,7 +121,7 @@ impl IsoMessage {
         self.namespace.is_empty() || self.namespace.contains(kind)
     }
 
-    fn parse_operation(&self, conventions: &mut Conventions) -> Result<LineOperation, LineFault> {
+    fn parse_operation(&self, conventions: &mut FileConventions) -> Result<LineOperation, LineFault> {
         let remark = "TradDtls/SttlmInstrPrcgAddtlDtls";
         if self.text_at(remark).is_some_and(crate::table::is_blocking_remark) {
             return Err(LineFault::new(
@@ -148,10 +152,10 @@ impl IsoMessage {
                     action: "pay",
                     party,
                     counterparty: Some(counterparty),
-                    deliver: Some(securities),
+                    amount_to_deliver: Some(securities),
                     ..ParsedInstruction::default()
                 }),
-                false => LineOperation::ReceiveFreeOfPayment { party, counterparty, receive: securities },
+                false => LineOperation::ReceiveFreeOfPayment { party, counterparty, amount_to_receive: securities },
             });
         }
         let cash = TextAmount {
@@ -167,11 +171,11 @@ impl IsoMessage {
         Ok(LineOperation::Trade(ParsedTrade {
             party,
             counterparty,
-            deliver,
-            receive,
+            amount_to_deliver: deliver,
+            amount_to_receive: receive,
             expires_in: None,
             counterparty_reference: None,
-            scope: TradeScope::OwnSide,
+            instructed_sides: InstructedSides::OwnSide,
         }))
     }
 
@@ -187,7 +191,7 @@ impl IsoMessage {
         }
     }
 
-    fn parse_due_status(&self, conventions: &Conventions) -> Result<DueStatus, LineFault> {
+    fn parse_due_status(&self, conventions: &FileConventions) -> Result<DueStatus, LineFault> {
         let (day, instant) = self.parse_date("TradDtls/SttlmDt/Dt", conventions)?;
         if self.has_element("SttlmAmt/ValDt") && self.parse_date("SttlmAmt/ValDt", conventions)?.0 != day {
             return Err(LineFault::new(
@@ -210,12 +214,12 @@ impl IsoMessage {
     }
 
     /// Parses the date under the element `parent`. Also returns the instant if the date is a time with a zone.
-    fn parse_date(&self, parent: &str, conventions: &Conventions) -> Result<(CalendarDay, Option<u64>), LineFault> {
+    fn parse_date(&self, parent: &str, conventions: &FileConventions) -> Result<(CalendarDay, Option<u64>), LineFault> {
         let time = format!("{parent}/DtTm");
         let path = if self.has_element(&time) { time } else { format!("{parent}/Dt") };
         let text = self.required_text(&path)?;
-        let date =
-            date::parse_xml(text).map(|(day, instant)| (instant.map_or(day, |it| conventions.day_at(it)), instant));
+        let date = date::parse_xml_date_time(text)
+            .map(|(day, instant)| (instant.map_or(day, |it| conventions.day_at(it)), instant));
         date.ok_or_else(|| LineFault::new(&path, format!("{} is not a date", quoted(text))))
     }
 
@@ -232,15 +236,16 @@ impl IsoMessage {
     }
 
     /// Collects every value that identifies a party, one of its accounts, or the security.
-    fn additional_names(&self) -> Vec<AdditionalName> {
+    fn additional_identifiers(&self) -> Vec<AdditionalIdentifier> {
         let delivers = self.text_at(MOVEMENT_TYPE_PATH) == Some("DELI");
-        let ([own_side, other], parties) = (party_paths(delivers), [NameRole::Party, NameRole::Counterparty]);
+        let ([own_side, other], parties) =
+            (party_paths(delivers), [IdentifierRole::Party, IdentifierRole::Counterparty]);
         let [paid, pays] = if delivers { parties } else { [parties[1], parties[0]] };
         let name_paths = [
-            ("QtyAndAcctDtls/AcctOwnr", NameRole::Party),
-            ("QtyAndAcctDtls", NameRole::Party),
-            (own_side, NameRole::Party),
-            (other, NameRole::Counterparty),
+            ("QtyAndAcctDtls/AcctOwnr", IdentifierRole::Party),
+            ("QtyAndAcctDtls", IdentifierRole::Party),
+            (own_side, IdentifierRole::Party),
+            (other, IdentifierRole::Counterparty),
             ("CshPties/Cdtr", paid),
             ("CshPties/Dbtr", pays),
         ];
@@ -256,7 +261,7 @@ impl IsoMessage {
     }
 
     /// Collects the party identifiers under the given paths, and the security's identifiers.
-    pub(super) fn collect_identifiers(&self, name_paths: &[(&str, NameRole)]) -> Vec<AdditionalName> {
+    pub(super) fn collect_identifiers(&self, name_paths: &[(&str, IdentifierRole)]) -> Vec<AdditionalIdentifier> {
         let role_of_path = |path: &str| {
             let (below, kind) =
                 name_paths.iter().find_map(|(prefix, kind)| Some((path.strip_prefix(prefix)?, *kind)))?;
@@ -266,9 +271,14 @@ impl IsoMessage {
             (is_name || must_be_known || ACCOUNT_PATHS.contains(&below)).then_some((kind, must_be_known))
         };
         let identifiers = self.elements.iter().filter(|it| !it.text.is_empty()).filter_map(|it| {
-            let security = it.path.ends_with("FinInstrmId/OthrId/Id").then_some((NameRole::Security, false));
+            let security = it.path.ends_with("FinInstrmId/OthrId/Id").then_some((IdentifierRole::Security, false));
             let (kind, must_be_known) = security.or_else(|| role_of_path(&it.path))?;
-            Some(AdditionalName { field: it.path.clone(), name: it.text.clone(), role: kind, must_be_known })
+            Some(AdditionalIdentifier {
+                element_path: it.path.clone(),
+                name: it.text.clone(),
+                role: kind,
+                must_be_in_address_book: must_be_known,
+            })
         });
         identifiers.collect()
     }
@@ -277,7 +287,7 @@ impl IsoMessage {
         let text = self.required_text(path)?;
         let trimmed = text.trim_start_matches('+').trim_end_matches('.');
         let is_plain = trimmed.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-        let number = number::normalise(trimmed, '.').filter(|number| is_plain && !number::is_zero(number));
+        let number = number::normalise_separators(trimmed, '.').filter(|number| is_plain && !number::is_zero(number));
         number
             .ok_or_else(|| LineFault::new(path, format!("{} is not a positive number, such as 1000.50", quoted(text))))
     }

@@ -11,13 +11,13 @@ use quick_xml::name::ResolveResult;
 
 use super::shape::SeenElements;
 use crate::fault::{LineFault, UnreadableFile};
-use crate::mapping::InterpretationReport;
+use crate::mapping::FieldMappingReport;
 use crate::text::TextReader;
 
 pub(super) const INSTRUCTION_ROOT_ELEMENT: &str = "SctiesSttlmTxInstr";
 pub(super) const CANCELLATION_ROOT_ELEMENT: &str = "SctiesTxCxlReq";
 /// The messages that are recognised even outside a `Document`: sese.023, sese.020, sese.030 and sese.038.
-const KNOWN_MESSAGES: [&str; 4] =
+const KNOWN_ROOT_ELEMENTS: [&str; 4] =
     [INSTRUCTION_ROOT_ELEMENT, CANCELLATION_ROOT_ELEMENT, "SctiesSttlmCondsModReq", "SctiesSttlmTxModReq"];
 /// The maximum size of a message, and of any text or tag between messages, in bytes. A typical instruction is a few
 /// kilobytes.
@@ -32,13 +32,13 @@ const PATH_BYTES_MAX: usize = 512;
 pub(crate) struct IsoMessage {
     pub(super) line: u64,
     /// The name of the message's root element.
-    pub(super) name: String,
+    pub(super) root_element_name: String,
     /// The message's XML namespace, or an empty string if it has none.
     pub(super) namespace: Arc<str>,
     /// The elements and attributes under the root element, in document order.
     pub(super) elements: Vec<IsoElement>,
     /// The business header's `CpyDplct` code, if it marks the message as a copy.
-    pub(super) copy_code: Option<String>,
+    pub(super) copy_duplicate_code: Option<String>,
     /// The error for the message's first unknown or unsupported element, if any.
     pub(super) fault: Option<LineFault>,
 }
@@ -63,8 +63,8 @@ pub(crate) struct IsoMessageReader<R> {
     seen_elements: SeenElements,
     header: Option<BusinessHeader>,
     /// The line of the first business header that marks a message as a copy.
-    first_copy_header_line: Option<u64>,
-    first_unused_header_line: Option<u64>,
+    first_copy_indicator_line: Option<u64>,
+    first_orphan_header_line: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -82,8 +82,8 @@ struct BusinessHeader {
     line: u64,
     /// The number of elements that enclose the header, or `None` once its parent element has closed.
     depth: Option<usize>,
-    copy_code: Option<String>,
-    is_used: bool,
+    copy_duplicate_code: Option<String>,
+    is_attached_to_message: bool,
 }
 
 /// A simplified XML parser event.
@@ -104,15 +104,15 @@ impl<R: Read> IsoMessageReader<R> {
             open_elements: Vec::new(),
             seen_elements: SeenElements::default(),
             header: None,
-            first_copy_header_line: None,
-            first_unused_header_line: None,
+            first_copy_indicator_line: None,
+            first_orphan_header_line: None,
         }
     }
 
     /// Returns the next message. Unsupported messages are returned too, so that they are not silently skipped.
     pub(crate) fn next_message(&mut self) -> Result<Option<IsoMessage>, UnreadableFile> {
         let message = loop {
-            self.reader.get_mut().budget_bytes = MESSAGE_BYTES_MAX;
+            self.reader.get_mut().remaining_budget_bytes = MESSAGE_BYTES_MAX;
             match (self.next_event()?, self.open_elements.as_slice()) {
                 (XmlEvent::End, _) => return self.replace_header(None).map(|()| None),
                 (XmlEvent::Opened { .. }, [.., element]) if element.name == "AppHdr" => self.read_header()?,
@@ -129,51 +129,58 @@ impl<R: Read> IsoMessageReader<R> {
                         closed.name == "Document" || (is_new_namespace && is_message_namespace(&closed.namespace));
                     if is_message && !closed.has_message {
                         let OpenElement { name, namespace, line, .. } = closed;
-                        break IsoMessage { line, name, namespace, elements: Vec::new(), copy_code: None, fault: None };
+                        break IsoMessage {
+                            line,
+                            root_element_name: name,
+                            namespace,
+                            elements: Vec::new(),
+                            copy_duplicate_code: None,
+                            fault: None,
+                        };
                     }
                 }
                 _ => {}
             }
         };
         self.open_elements.iter_mut().for_each(|ancestor| ancestor.has_message = true);
-        let header = self.header.as_mut().filter(|header| !header.is_used || header.depth.is_some());
+        let header = self.header.as_mut().filter(|header| !header.is_attached_to_message || header.depth.is_some());
         let copy = header.and_then(|header| {
-            header.is_used = true;
-            header.copy_code.clone()
+            header.is_attached_to_message = true;
+            header.copy_duplicate_code.clone()
         });
-        let fault = self.seen_elements.validate(&message.name, &message.elements).err();
-        Ok(Some(IsoMessage { copy_code: copy, fault, ..message }))
+        let fault = self.seen_elements.validate(&message.root_element_name, &message.elements).err();
+        Ok(Some(IsoMessage { copy_duplicate_code: copy, fault, ..message }))
     }
 
     /// Returns which elements of the messages so far were read and which were ignored.
-    pub(crate) fn interpretation_report(&self) -> InterpretationReport {
-        self.seen_elements.interpretation_report()
+    pub(crate) fn field_mapping_report(&self) -> FieldMappingReport {
+        self.seen_elements.field_mapping_report()
     }
 
     /// Reads a business header. A message marked as a duplicate (`DUPL` or `PssblDplct`) is processed normally, because
     /// an instruction settles at most once.
     fn read_header(&mut self) -> Result<(), UnreadableFile> {
         let IsoMessage { line, elements, .. } = self.read_message()?;
-        if elements.iter().any(|it| KNOWN_MESSAGES.iter().any(|name| it.path.ends_with(name))) {
+        if elements.iter().any(|it| KNOWN_ROOT_ELEMENTS.iter().any(|name| it.path.ends_with(name))) {
             return Err(UnreadableFile::at_line(
                 line,
                 "a message is nested inside its business header: put the message after the header",
             ));
         }
         let copy = elements.into_iter().find(|it| it.path == "CpyDplct" && it.text != "DUPL").map(|it| it.text);
-        self.first_copy_header_line = self.first_copy_header_line.or(copy.as_ref().map(|_| line));
+        self.first_copy_indicator_line = self.first_copy_indicator_line.or(copy.as_ref().map(|_| line));
         self.replace_header(Some(BusinessHeader {
             line,
             depth: Some(self.open_elements.len()),
-            copy_code: copy,
-            is_used: false,
+            copy_duplicate_code: copy,
+            is_attached_to_message: false,
         }))
     }
 
     fn replace_header(&mut self, next: Option<BusinessHeader>) -> Result<(), UnreadableFile> {
-        let unused_header = std::mem::replace(&mut self.header, next).filter(|last| !last.is_used);
-        self.first_unused_header_line = self.first_unused_header_line.or(unused_header.map(|header| header.line));
-        match self.first_unused_header_line.zip(self.first_copy_header_line) {
+        let unused_header = std::mem::replace(&mut self.header, next).filter(|last| !last.is_attached_to_message);
+        self.first_orphan_header_line = self.first_orphan_header_line.or(unused_header.map(|header| header.line));
+        match self.first_orphan_header_line.zip(self.first_copy_indicator_line) {
             Some((unused_header, copy)) => Err(UnreadableFile::at_line(
                 unused_header,
                 format!(
@@ -228,7 +235,7 @@ impl<R: Read> IsoMessageReader<R> {
             elements.insert(at + 1, IsoElement { path, depth: 2, text, has_foreign_namespace: false });
         }
         insert_missing_owner_id_element(&mut elements);
-        Ok(IsoMessage { line, name, namespace, elements, copy_code: None, fault: None })
+        Ok(IsoMessage { line, root_element_name: name, namespace, elements, copy_duplicate_code: None, fault: None })
     }
 
     fn next_event(&mut self) -> Result<XmlEvent, UnreadableFile> {
@@ -291,7 +298,7 @@ fn insert_missing_owner_id_element(elements: &mut Vec<IsoElement>) {
 /// because an envelope may also use that name.
 fn begins_message(open_elements: &[OpenElement]) -> bool {
     match open_elements {
-        [.., element] if KNOWN_MESSAGES.contains(&element.name.as_str()) => true,
+        [.., element] if KNOWN_ROOT_ELEMENTS.contains(&element.name.as_str()) => true,
         [.., parent, element] if parent.name == "Document" => {
             is_message_namespace(&parent.namespace) || element.name.starts_with("Scties")
         }

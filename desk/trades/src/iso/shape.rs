@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use super::messages::{CANCELLATION_ROOT_ELEMENT, INSTRUCTION_ROOT_ELEMENT, IsoElement};
 use super::treatments::{self, ElementTreatment, ElementTreatmentTable};
 use crate::fault::{LineFault, quoted};
-use crate::mapping::InterpretationReport;
+use crate::mapping::FieldMappingReport;
 
-const ELEMENT_GROUPS: &str = include_str!("shape.txt");
+const ALLOWED_CHILD_ELEMENTS_TABLE: &str = include_str!("shape.txt");
 
 /// The ISO 20022 elements seen in a file so far, indexed by schema and path.
 #[derive(Debug, Default)]
@@ -57,12 +57,14 @@ impl SeenElements {
     }
 
     /// Lists the elements that contain a value, divided into those that were read and those that were ignored.
-    pub(super) fn interpretation_report(&self) -> InterpretationReport {
-        let mut report = InterpretationReport { lists_xml_elements: true, ..InterpretationReport::default() };
+    pub(super) fn field_mapping_report(&self) -> FieldMappingReport {
+        let mut report = FieldMappingReport { is_for_xml_file: true, ..FieldMappingReport::default() };
         for (path, known) in self.0.values().flatten().filter(|(_, known)| known.has_text()) {
             match known.treatment {
-                ElementTreatment::Read(meaning) => report.used_fields.push((path.clone(), meaning)),
-                ElementTreatment::IgnoredIfValueIn(..) => report.used_fields.push((path.clone(), "condition")),
+                ElementTreatment::Read(meaning) => report.used_fields_with_meanings.push((path.clone(), meaning)),
+                ElementTreatment::IgnoredIfValueIn(..) => {
+                    report.used_fields_with_meanings.push((path.clone(), "condition"))
+                }
                 ElementTreatment::Ignored(reason) => report.ignored_fields.push(format!("{path} ({reason})")),
                 ElementTreatment::Refused(_) => {}
             }
@@ -119,6 +121,6 @@ impl KnownElement {
 }
 
 fn allowed_children_of(group: &str) -> &'static str {
-    let mut groups = ELEMENT_GROUPS.lines().filter_map(|line| line.split_once(" = "));
+    let mut groups = ALLOWED_CHILD_ELEMENTS_TABLE.lines().filter_map(|line| line.split_once(" = "));
     groups.find(|(name, _)| *name == group).map_or("", |(_, members)| members)
 }

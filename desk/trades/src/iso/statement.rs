@@ -31,17 +31,17 @@ impl FormattedStatement {
     pub fn holdings_report(&self) -> Result<String, TooManyDigits> {
         let (mut balances, mut head) = (String::new(), Some(self.supplementary_data()));
         for account in &self.accounts {
-            let closing_balance = &account.closing;
+            let closing_balance = &account.closing_balance;
             let parts = [
                 instrument_id_element(account),
                 wrap_in_path("AggtBal", &balance_elements("Qty/Qty/Qty", &closing_balance.total)?),
-                wrap_in_path("AvlblBal", &balance_elements("Qty/Qty", &closing_balance.free)?),
+                wrap_in_path("AvlblBal", &balance_elements("Qty/Qty", &closing_balance.available)?),
                 quantity_element("NotAvlblBal/Qty", &closing_balance.locked)?,
                 head.take().unwrap_or_default(),
             ];
             balances += &(wrap_in_path("BalForAcct", &parts.concat()) + "\n");
         }
-        let period = wrap_in_path("StmtDtTm/DtTm", &self.page.period[1])
+        let period = wrap_in_path("StmtDtTm/DtTm", &self.page.period_start_and_end[1])
             + &wrap_in_path("Frqcy/Cd", "ADHO")
             + &wrap_in_path("UpdTp/Cd", "COMP");
         Ok(self.wrap_in_document("002.001.11", "SctiesBalCtdyRpt", &period, &balances))
@@ -56,7 +56,7 @@ impl FormattedStatement {
         let (mut instruments, mut head) = (String::new(), Some(self.supplementary_data()));
         for account in &self.accounts {
             let mut postings = String::new();
-            for movement in account.movements.iter().filter(|movement| !is_zero(&movement.change.total)) {
+            for movement in account.movements.iter().filter(|movement| !is_zero(&movement.balance_change.total)) {
                 postings +=
                     &format!("\n<Tx>{}{}</Tx>", posting_elements(account, movement)?, head.take().unwrap_or_default());
             }
@@ -69,14 +69,14 @@ impl FormattedStatement {
                     "OpngBal",
                     &balance_elements(
                         if self.page.number > 1 { "OpngBal/Intrmy/Qty" } else { "OpngBal/Frst/Qty" },
-                        &account.opening.total,
+                        &account.opening_balance.total,
                     )?,
                 ),
                 wrap_in_path(
                     "ClsgBal",
                     &balance_elements(
-                        if self.has_more { "ClsgBal/Intrmy/Qty" } else { "ClsgBal/Fnl/Qty" },
-                        &account.closing.total,
+                        if self.has_more_pages { "ClsgBal/Intrmy/Qty" } else { "ClsgBal/Fnl/Qty" },
+                        &account.closing_balance.total,
                     )?,
                 ),
                 postings,
@@ -85,7 +85,8 @@ impl FormattedStatement {
         }
         let period = wrap_in_path(
             "StmtPrd/FrDtTmToDtTm",
-            &(wrap_in_path("FrDtTm", &self.page.period[0]) + &wrap_in_path("ToDtTm", &self.page.period[1])),
+            &(wrap_in_path("FrDtTm", &self.page.period_start_and_end[0])
+                + &wrap_in_path("ToDtTm", &self.page.period_start_and_end[1])),
         );
         Ok(self.wrap_in_document("017.001.12", "SctiesTxPstngRpt", &period, &instruments))
     }
@@ -109,7 +110,7 @@ impl FormattedStatement {
             wrap_in_path(
                 "Pgntn",
                 &(wrap_in_path("PgNb", &self.page.number.to_string())
-                    + &wrap_in_path("LastPgInd", &(!self.has_more).to_string())),
+                    + &wrap_in_path("LastPgInd", &(!self.has_more_pages).to_string())),
             ),
             wrap_in_path("StmtGnlDtls", &general.concat()),
             wrap_in_path("AcctOwnr/Id/PrtryId", &format!("{name}<Issr>Seriatim</Issr>")),
@@ -142,13 +143,14 @@ fn instrument_id_element(account: &FormattedAccount) -> String {
             &(text_element("Id", &account.symbol, ID_CHARACTERS_MAX) + "<Tp><Prtry>Seriatim</Prtry></Tp>"),
         ),
     };
-    wrap_in_path("FinInstrmId", &(name + &text_element("Desc", &account.identifier, DESCRIPTION_CHARACTERS_MAX)))
+    wrap_in_path("FinInstrmId", &(name + &text_element("Desc", &account.asset_id, DESCRIPTION_CHARACTERS_MAX)))
 }
 
 fn posting_elements(account: &FormattedAccount, movement: &FormattedMovement) -> Result<String, TooManyDigits> {
-    let (direction, cash) = if movement.change.total.starts_with('-') { ("DELI", "CRDT") } else { ("RECE", "DBIT") };
+    let (direction, cash) =
+        if movement.balance_change.total.starts_with('-') { ("DELI", "CRDT") } else { ("RECE", "DBIT") };
     // Report a securities movement as against payment if its other leg is cash. The cash leg also gets its own posting.
-    let payment = movement.other_leg.as_ref().filter(|(symbol, amount)| {
+    let payment = movement.other_leg_symbol_and_amount.as_ref().filter(|(symbol, amount)| {
         currency::is_currency_code(symbol)
             && !currency::is_currency_code(&account.symbol)
             && fits_digit_limits(amount, AMOUNT_DECIMALS_MAX)
@@ -172,7 +174,7 @@ fn posting_elements(account: &FormattedAccount, movement: &FormattedMovement) ->
         code.map(|(_, code)| wrap_in_path("SttlmTxOrCorpActnEvtTp/SctiesTxTp/Cd", code)).unwrap_or_default(),
         wrap_in_path("SctiesMvmntTp", direction),
         wrap_in_path("Pmt", if payment.is_some() { "APMT" } else { "FREE" }),
-        quantity_element("PstngQty/Qty", &movement.change.total)?,
+        quantity_element("PstngQty/Qty", &movement.balance_change.total)?,
         payment.map(amount).unwrap_or_default(),
         wrap_in_path("FctvSttlmDt/DtTm", &movement.local_time),
         text_element(

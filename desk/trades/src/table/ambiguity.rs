@@ -3,15 +3,16 @@
 //! compared.
 
 use super::columns::ColumnKind::{
-    self, Action, AddedAmount, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit,
-    DeductedAmount, Deliver, ExpiresIn, Hold, LastDay, Party, Payee, Payer, Price, PriceFactor, Priority, Quantity,
-    Receive, Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
+    self, Action, AddedAmount, Amount, AmountToDeliver, AmountToReceive, Buyer, CancelledFlag, Counterparty,
+    CounterpartyReference, Currency, DebitCredit, DeductedAmount, ExpiresIn, HoldFlag, LastSettlementDay, Party, Payee,
+    Payer, Price, PriceFactor, Priority, Quantity, Reference, Security, Seller, SettlementDate, Side, Status, Terms,
+    TradeDate,
 };
 use super::columns::{ColumnHeading, ValueInterpretation};
-use super::facts::RowFacts;
-use super::figures::{NumericCell, RowFigures};
+use super::facts::ParsedRow;
+use super::figures::{NumericCell, RowNumericValues};
 use super::later_dates::is_settlement_period;
-use super::layout::RecordKind;
+use super::layout::TableContentKind;
 use super::status::{
     RowStatus, is_blocking_remark, is_buy, is_debit, is_debit_in_direction_column, is_empty_placeholder,
     is_ordinary_transaction_type, may_block_settlement, parse_flag,
@@ -69,14 +70,14 @@ const POSSIBLE_CHARGE: Ambiguity =
 /// The ambiguity reported for a column that may contain accrued interest. The user cannot choose to read the column as
 /// a `charge` borne by the row's party, because the buyer always pays the interest to the seller.
 const POSSIBLE_ACCRUED_INTEREST: Ambiguity = (POSSIBLE_CHARGE.0, &["added_amount", "deducted_amount"]);
-const POSSIBLE_SCALE: Ambiguity = ("may change what the numbers of the row mean", &[]);
-const POSSIBLE_PRICE_FACTOR: Ambiguity = (POSSIBLE_SCALE.0, &["price_factor"]);
+const POSSIBLE_SCALE_FACTOR: Ambiguity = ("may change what the numbers of the row mean", &[]);
+const POSSIBLE_PRICE_FACTOR: Ambiguity = (POSSIBLE_SCALE_FACTOR.0, &["price_factor"]);
 
 fn ambiguous_unless(is_harmless: bool, ambiguity: Ambiguity) -> Option<Ambiguity> {
     (!is_harmless).then_some(ambiguity)
 }
 
-impl RowFacts<'_> {
+impl ParsedRow<'_> {
     pub(super) fn find_ambiguity(&self, column: &UnmappedColumn, value: &str) -> Option<Ambiguity> {
         use ColumnTopic::RecognisedButUnused;
         let (index, heading) = (column.index, &*self.layout.header[column.index]);
@@ -93,11 +94,11 @@ impl RowFacts<'_> {
                 Some(LATER_SETTLEMENT_DATE)
             }
             ColumnTopic::OriginalReference => {
-                let is_own_reference = self.layout.value(self.row, Reference) == Some(value);
+                let is_own_reference = self.layout.cell_text(self.row, Reference) == Some(value);
                 ambiguous_unless(is_own_reference || parse_flag(value) == Some(false), MAY_REPLACE_EARLIER_ROW)
             }
             ColumnTopic::TransactionType => self
-                .value_ambiguity(index, value)
+                .find_ambiguity_by_content(index, value)
                 .or_else(|| ambiguous_unless(is_ordinary_transaction_type(value), UNUSUAL_TRANSACTION_TYPE)),
             ColumnTopic::Quantity | RecognisedButUnused(Quantity | Amount) | ColumnTopic::Amount if is_zero() => {
                 let is_other = column.topic == ColumnTopic::Amount && !OUTSTANDING_AMOUNT_HEADINGS.occurs_in(heading);
@@ -124,11 +125,11 @@ impl RowFacts<'_> {
             ColumnTopic::SettlementDate | RecognisedButUnused(SettlementDate) => self.date_ambiguity(index, value),
             ColumnTopic::Currency | RecognisedButUnused(Currency) => self.currency_ambiguity(heading, value),
             ColumnTopic::Scale if THOUSANDS_WORDS.occurs_in(value) || matches!(value, "000" | "'000" | "k" | "K") => {
-                Some(POSSIBLE_SCALE)
+                Some(POSSIBLE_SCALE_FACTOR)
             }
-            ColumnTopic::Scale if self.indicates_minor_units(heading, value) => Some(POSSIBLE_SCALE),
+            ColumnTopic::Scale if self.indicates_minor_units(heading, value) => Some(POSSIBLE_SCALE_FACTOR),
             ColumnTopic::Scale => self.number_ambiguity(index, value, POSSIBLE_PRICE_FACTOR, |row, it| {
-                it.equals(ONE) || (!row.is_cash_computed && (row.price.is_some() || row.is_net))
+                it.equals(ONE) || (!row.is_cash_computed && (row.price.is_some() || row.is_net_amount))
             }),
             ColumnTopic::Charge => {
                 let ambiguity =
@@ -158,7 +159,7 @@ impl RowFacts<'_> {
                 )
             }
             ColumnTopic::Owner => self.owner_ambiguity(value),
-            RecognisedButUnused(Terms) => self.value_ambiguity(index, value),
+            RecognisedButUnused(Terms) => self.find_ambiguity_by_content(index, value),
             RecognisedButUnused(known) if self.agrees_with_row(known, heading, value) => None,
             RecognisedButUnused(Reference) => Some(CONFLICTING_REFERENCE),
             RecognisedButUnused(known) => Some(if self.layout.columns_of_kind(known).next().is_some() {
@@ -166,7 +167,7 @@ impl RowFacts<'_> {
             } else {
                 MAY_CONTRADICT_ROW
             }),
-            ColumnTopic::Name => self.name_ambiguity(value),
+            ColumnTopic::Name => self.party_or_asset_ambiguity(value),
             ColumnTopic::Remark | ColumnTopic::Irrelevant => {
                 ambiguous_unless(!is_blocking_remark(value), MAY_BLOCK_SETTLEMENT).or_else(|| {
                     is_debit(value).filter(|_| value.len() > 3).and_then(|_| self.direction_ambiguity(index, value))
@@ -179,7 +180,7 @@ impl RowFacts<'_> {
                 self.owner_ambiguity(value)
             }
             ColumnTopic::Unknown if column.has_non_settlement_dates && self.is_later_date(value).is_some() => None,
-            ColumnTopic::Unknown => self.value_ambiguity(index, value).or_else(|| {
+            ColumnTopic::Unknown => self.find_ambiguity_by_content(index, value).or_else(|| {
                 let is_foreign = |text: &str| {
                     text.contains(|it: char| {
                         it.is_alphabetic() && it >= '\u{370}' && !('\u{1e00}'..='\u{1eff}').contains(&it)
@@ -195,7 +196,7 @@ impl RowFacts<'_> {
 
     /// Returns the reason why a value could change its row's meaning, based only on the value's content. Used for a
     /// column whose heading gives no hint.
-    fn value_ambiguity(&self, index: usize, value: &str) -> Option<Ambiguity> {
+    fn find_ambiguity_by_content(&self, index: usize, value: &str) -> Option<Ambiguity> {
         if value.starts_with('#') && number::describe_corruption(value).is_some() {
             Some(SPREADSHEET_ERROR)
         } else if may_block_settlement(value) {
@@ -211,11 +212,11 @@ impl RowFacts<'_> {
         } else if THOUSANDS_WORDS.matches(&normalised_key(value))
             || self.indicates_minor_units(&self.layout.header[index], value)
         {
-            Some(POSSIBLE_SCALE)
+            Some(POSSIBLE_SCALE_FACTOR)
         } else {
             self.numeric_cell(index)
                 .and_then(|figure| self.unknown_number_ambiguity(&figure))
-                .or_else(|| self.name_ambiguity(value))
+                .or_else(|| self.party_or_asset_ambiguity(value))
         }
     }
 
@@ -223,7 +224,7 @@ impl RowFacts<'_> {
     /// has a price, because the price confirms the amount.
     fn indicates_minor_units(&self, heading: &str, value: &str) -> bool {
         let is_decimals = || WordList("decimal* exponent").occurs_in(heading) && !number::is_zero(value);
-        self.figures.as_ref().is_some_and(|row| row.price.is_none())
+        self.numeric_values.as_ref().is_some_and(|row| row.price.is_none())
             && (MINOR_UNIT_WORDS.matches(&normalised_key(value)) || is_decimals())
     }
 
@@ -235,7 +236,7 @@ impl RowFacts<'_> {
     /// Whether a value indicates that the row's party pays the cash. Returns `None` if it indicates no direction.
     fn indicates_party_pays(&self, index: usize, value: &str) -> Option<bool> {
         let (key, words) = (normalised_key(value), normalised_words(value));
-        let refers_to_securities = self.layout.record_kind() == RecordKind::Trades
+        let refers_to_securities = self.layout.content_kind() == TableContentKind::Trades
             && !WordList("cash pay*").occurs_in(&self.layout.header[index]);
         let is_side = |word: &&String| word.len() > 2 && *word != "dvp";
         match key.as_str() {
@@ -260,7 +261,7 @@ impl RowFacts<'_> {
                 ambiguous_unless(self.has_settlement_date(), LATER_SETTLEMENT_DATE)
             }
             None if is_time || number::is_zero(value) || !value.contains(|it: char| it.is_ascii_digit()) => {
-                self.value_ambiguity(index, value)
+                self.find_ambiguity_by_content(index, value)
             }
             None => Some(LATER_SETTLEMENT_DATE),
         }
@@ -273,25 +274,25 @@ impl RowFacts<'_> {
         index: usize,
         value: &str,
         ambiguity: Ambiguity,
-        is_harmless: impl Fn(&RowFigures<'_>, &NumericCell<'_>) -> bool,
+        is_harmless: impl Fn(&RowNumericValues<'_>, &NumericCell<'_>) -> bool,
     ) -> Option<Ambiguity> {
         let Some(figure) = self.numeric_cell(index) else {
             let is_mangled = value.starts_with(|it: char| it.is_ascii_digit()) && self.is_later_date(value).is_none();
             return self
-                .value_ambiguity(index, value)
+                .find_ambiguity_by_content(index, value)
                 .or(ambiguous_unless(!is_mangled || self.amounts.is_empty(), ambiguity));
         };
-        let is_harmless = self.figures.as_ref().is_some_and(|row| is_harmless(row, &figure));
+        let is_harmless = self.numeric_values.as_ref().is_some_and(|row| is_harmless(row, &figure));
         ambiguous_unless(self.amounts.is_empty() || figure.equals(Decimal::ZERO) || is_harmless, ambiguity)
     }
 
     fn amount_ambiguity(&self, column: &UnmappedColumn, value: &str) -> Option<Ambiguity> {
         let (index, name) = (column.index, &self.layout.header[column.index]);
         let is_negative = self.numeric_cell(index).is_some_and(|it| it.is_negative && !it.equals(Decimal::ZERO));
-        if is_negative && self.layout.record_kind() == RecordKind::Payments {
+        if is_negative && self.layout.content_kind() == TableContentKind::Payments {
             return Some(CONFLICTING_DIRECTION);
         }
-        let is_gross = |row: &RowFigures<'_>, it: &NumericCell<'_>| {
+        let is_gross = |row: &RowNumericValues<'_>, it: &NumericCell<'_>| {
             it.possible_values.iter().any(|number| row.may_be_gross_amount(*number))
         };
         match ColumnHeading::recognise(index, name) {
@@ -309,11 +310,11 @@ impl RowFacts<'_> {
                     && self.layout.uses_column(Amount) =>
             {
                 self.number_ambiguity(index, value, DUPLICATE_COLUMN_DIFFERS, |row, it| {
-                    it.equals(row.cash) || (row.is_net && is_gross(row, it))
+                    it.equals(row.cash) || (row.is_net_amount && is_gross(row, it))
                 })
             }
             Some(_) | None => self.number_ambiguity(index, value, CONFLICTING_AMOUNT, |row, it| {
-                it.equals(row.cash) || (row.is_net && row.has_other_currency)
+                it.equals(row.cash) || (row.is_net_amount && row.has_second_currency)
             }),
         }
     }
@@ -323,28 +324,31 @@ impl RowFacts<'_> {
     fn unknown_number_ambiguity(&self, figure: &NumericCell<'_>) -> Option<Ambiguity> {
         let is_asset = |unit: &str| {
             currency::is_currency(unit)
-                || (unit.starts_with('[') && unit.contains(currency::is_sign))
-                || self.is_symbol(unit)
+                || (unit.starts_with('[') && unit.contains(currency::is_currency_sign))
+                || self.is_asset_symbol(unit)
         };
         let is_money = figure.unit.map_or(figure.has_decimals || figure.is_negative, is_asset);
         if !is_money || self.amounts.is_empty() || figure.equals(Decimal::ZERO) {
             return None;
         }
         let amounts = self.amounts.iter().filter_map(|amount| Decimal::parse(&amount.number));
-        match amounts.chain(self.figures.iter().flat_map(RowFigures::prices)).any(|number| figure.equals(number)) {
+        match amounts
+            .chain(self.numeric_values.iter().flat_map(RowNumericValues::prices))
+            .any(|number| figure.equals(number))
+        {
             true => ambiguous_unless(
-                !figure.is_negative || self.layout.record_kind() == RecordKind::Trades,
+                !figure.is_negative || self.layout.content_kind() == TableContentKind::Trades,
                 CONFLICTING_DIRECTION,
             ),
-            false if self.figures.as_ref().is_some_and(|row| row.may_be_included_charge(figure)) => None,
-            false if self.figures.as_ref().is_some_and(|row| !figure.is_near(row.cash, 50)) => {
+            false if self.numeric_values.as_ref().is_some_and(|row| row.may_be_included_charge(figure)) => None,
+            false if self.numeric_values.as_ref().is_some_and(|row| !figure.is_near(row.cash, 50)) => {
                 Some(NUMBER_FAR_FROM_AMOUNT)
             }
             false => Some(POSSIBLE_AMOUNT),
         }
     }
 
-    fn name_ambiguity(&self, value: &str) -> Option<Ambiguity> {
+    fn party_or_asset_ambiguity(&self, value: &str) -> Option<Ambiguity> {
         if self.parties.is_empty() {
             return None;
         }
@@ -352,7 +356,7 @@ impl RowFacts<'_> {
             return Some(CONFLICTING_PARTY);
         }
         ambiguous_unless(
-            !self.is_symbol(value) || self.amounts.iter().any(|amount| self.is_asset_of(amount, value)),
+            !self.is_asset_symbol(value) || self.amounts.iter().any(|amount| self.is_asset_of(amount, value)),
             CONFLICTING_ASSET,
         )
     }
@@ -360,25 +364,25 @@ impl RowFacts<'_> {
     fn owner_ambiguity(&self, value: &str) -> Option<Ambiguity> {
         let row_party = self.parties.first()?;
         if self.layout.has_buyer_and_seller() || self.layout.has_column(Party) || self.layout.has_column(Payer) {
-            return self.name_ambiguity(value);
+            return self.party_or_asset_ambiguity(value);
         }
         ambiguous_unless(is_empty_placeholder(value) || self.is_same_party(row_party, value), POSSIBLE_ROW_OWNER)
     }
 
     fn currency_ambiguity(&self, heading: &str, value: &str) -> Option<Ambiguity> {
-        let Some((figures, cash)) = self.figures.as_ref().zip(self.cash) else {
+        let Some((figures, cash)) = self.numeric_values.as_ref().zip(self.cash) else {
             // Check the currency even though the row has no usable cash amount, because this unmapped currency column
             // may be the reason why the row is invalid.
-            let has_other =
-                self.amounts.is_empty() && (self.layout.has_column(Currency) || self.layout.has_column(Deliver));
-            let matches_row = self.amounts.iter().any(|amount| currency::can_denote(value, &amount.asset));
+            let has_other = self.amounts.is_empty()
+                && (self.layout.has_column(Currency) || self.layout.has_column(AmountToDeliver));
+            let matches_row = self.amounts.iter().any(|amount| currency::can_refer_to_asset(value, &amount.asset));
             return ambiguous_unless(has_other || matches_row || is_empty_placeholder(value), CONFLICTING_CURRENCY);
         };
         let in_hundredths =
             self.layout.columns_of_kind(Price).any(|price| price.interpretation == ValueInterpretation::Hundredths);
         let agrees = match currency::code_for_subunit(value) {
-            Some(whole) => in_hundredths && currency::can_denote(whole, &cash.asset),
-            None => currency::can_denote(value, &cash.asset),
+            Some(whole) => in_hundredths && currency::can_refer_to_asset(whole, &cash.asset),
+            None => currency::can_refer_to_asset(value, &cash.asset),
         };
         let mentions_settlement =
             |column| self.layout.heading_by_kind.get(&column).is_some_and(|it| SETTLEMENT_HEADINGS.occurs_in(&it.name));
@@ -416,10 +420,10 @@ impl RowFacts<'_> {
             Side if names_both => is_buy(value).is_some_and(|buys| self.is_side_consistent(buys)),
             Side => is_buy(value).is_some() && is_buy(value) == self.party_pays_cash,
             Security => self.amounts.iter().any(|amount| self.is_asset_of(amount, value)),
-            CounterpartyReference => self.layout.record_kind() == RecordKind::Payments,
-            Action | Deliver | Receive | Quantity | Amount | Price | Currency | SettlementDate | ExpiresIn | Terms
-            | Priority | LastDay | Status | Hold | Cancelled | DebitCredit | AddedAmount | DeductedAmount
-            | PriceFactor => false,
+            CounterpartyReference => self.layout.content_kind() == TableContentKind::Payments,
+            Action | AmountToDeliver | AmountToReceive | Quantity | Amount | Price | Currency | SettlementDate
+            | ExpiresIn | Terms | Priority | LastSettlementDay | Status | HoldFlag | CancelledFlag | DebitCredit
+            | AddedAmount | DeductedAmount | PriceFactor => false,
         }
     }
 
@@ -428,7 +432,7 @@ impl RowFacts<'_> {
     fn is_side_consistent(&self, buys: bool) -> bool {
         let [seller, buyer] = self.parties[..] else { return true };
         let (own, other) = if buys { (buyer, seller) } else { (seller, buyer) };
-        let party_in_column = |column| self.layout.value(self.row, column);
+        let party_in_column = |column| self.layout.cell_text(self.row, column);
         party_in_column(Party)
             .or(self.conventions.sole_candidate_party())
             .is_none_or(|party| !self.is_same_party(party, other))
@@ -441,12 +445,13 @@ impl RowFacts<'_> {
 
     /// Whether a value is a currency or asset symbol. Case matters: `BOND` may be a symbol, but `Bond` is a kind of
     /// security.
-    pub(super) fn is_symbol(&self, value: &str) -> bool {
-        currency::is_well_known(value) || (!value.contains(char::is_lowercase) && self.resolve_asset(value).is_some())
+    pub(super) fn is_asset_symbol(&self, value: &str) -> bool {
+        currency::is_well_known_currency(value)
+            || (!value.contains(char::is_lowercase) && self.resolve_asset(value).is_some())
     }
 
     fn is_asset_of(&self, amount: &TextAmount, name: &str) -> bool {
-        currency::can_denote(name, &amount.asset)
+        currency::can_refer_to_asset(name, &amount.asset)
             || self.resolve_asset(name).is_some_and(|it| Some(it) == self.resolve_asset(&amount.asset))
     }
 }

@@ -4,7 +4,7 @@ use super::columns::ColumnKind::{
     self, AddedAmount, Amount, Currency, DeductedAmount, Price, PriceFactor, Quantity, Security,
 };
 use super::columns::{ColumnHeading, ValueInterpretation};
-use super::layout::RecordKind;
+use super::layout::TableContentKind;
 use super::meaning::RowReader;
 use super::status::{is_buy, is_debit, is_empty_placeholder};
 use super::words::normalised_key;
@@ -25,7 +25,8 @@ impl<'a> RowReader<'a> {
         let (heading, value) = (self.heading(column)?, self.required_cell(column)?);
         let (mut number, unit) = self.parse_number_and_unit(heading, value)?;
         if heading.interpretation == ValueInterpretation::Thousands {
-            number = number::product(&number, "1000", 0).ok_or_else(|| value.fault(TOO_MANY_DIGITS_MESSAGE))?;
+            number = number::multiply_and_scale_down(&number, "1000", 0)
+                .ok_or_else(|| value.fault(TOO_MANY_DIGITS_MESSAGE))?;
         }
         let asset = self.determine_asset(heading, value, [unit, heading.unit.as_deref()], asset_column)?;
         Ok(TextAmount { number, asset })
@@ -54,18 +55,18 @@ impl<'a> RowReader<'a> {
             if [unit, heading.unit.as_deref()]
                 .into_iter()
                 .flatten()
-                .any(|unit| !currency::can_denote(unit, &cash.asset))
+                .any(|unit| !currency::can_refer_to_asset(unit, &cash.asset))
             {
                 return Err(self.cell_fault(heading, value, &format!("is not in {}", cash.asset)));
             }
-            let is_added = match (heading.interpretation, layout.record_kind()) {
-                (ValueInterpretation::Charge, RecordKind::Trades) if layout.has_buyer_and_seller() => {
+            let is_added = match (heading.interpretation, layout.content_kind()) {
+                (ValueInterpretation::ChargePaidByParty, TableContentKind::Trades) if layout.has_buyer_and_seller() => {
                     return Err(
                         value.fault("does not specify which party pays it: map it as added_amount or deducted_amount")
                     );
                 }
-                (ValueInterpretation::Charge, RecordKind::Trades) => {
-                    layout.value(self.row, layout.side_column()).and_then(is_buy) != Some(false)
+                (ValueInterpretation::ChargePaidByParty, TableContentKind::Trades) => {
+                    layout.cell_text(self.row, layout.side_column()).and_then(is_buy) != Some(false)
                 }
                 _ => heading.kind == AddedAmount,
             };
@@ -93,7 +94,7 @@ impl<'a> RowReader<'a> {
             && self.heading(Quantity)?.is_face_value()
         {
             let [percent, per_unit] =
-                ["price_in_percent", "price_per_unit"].map(|it| layout.mapping_entry(heading.index, it));
+                ["price_in_percent", "price_per_unit"].map(|it| layout.format_column_mapping(heading.index, it));
             return Err(value.fault(&format!(
                 "may be a percentage of the face value: add a % sign, specify the amount, or answer \
                  columns={percent} or {per_unit}"
@@ -104,11 +105,12 @@ impl<'a> RowReader<'a> {
             let (number, None) = self.parse_number_and_unit(heading, factor)? else {
                 return Err(factor.fault("is not a number"));
             };
-            price = number::product(&price, &number, 0).ok_or_else(|| factor.fault(TOO_MANY_DIGITS_MESSAGE))?;
+            price = number::multiply_and_scale_down(&price, &number, 0)
+                .ok_or_else(|| factor.fault(TOO_MANY_DIGITS_MESSAGE))?;
         }
         let shift = if is_percentage || heading.interpretation == ValueInterpretation::Hundredths { 2 } else { 0 };
         Ok(TextAmount {
-            number: number::product(quantity, &price, shift)
+            number: number::multiply_and_scale_down(quantity, &price, shift)
                 .ok_or_else(|| value.fault("times the quantity has too many digits"))?,
             asset: self.determine_asset(
                 heading,
@@ -138,7 +140,7 @@ impl<'a> RowReader<'a> {
         }
         if unit.is_some_and(|unit| {
             unit.len() > 1
-                && !unit.contains(currency::is_sign)
+                && !unit.contains(currency::is_currency_sign)
                 && is_debit(unit).is_some()
                 && !currency::is_currency(unit)
                 && self.resolve_asset(unit).is_none()
@@ -202,15 +204,17 @@ impl<'a> RowReader<'a> {
             Some(_) | None => Ok(name),
         };
         let candidates: Vec<&str> = candidates.map(in_whole_units).collect::<Result<_, _>>()?;
-        let Some(asset) = candidates.iter().find(|name| !currency::is_shared_sign(name)) else {
+        let Some(asset) = candidates.iter().find(|name| !currency::is_ambiguous_currency_sign(name)) else {
             return Err(match column.filter(|column| self.layout.has_column(*column)) {
                 Some(column) if in_column.is_none() => self.missing_value_fault(column),
                 Some(_) | None => value.fault("does not specify an asset: write it as in 1000.50 USD"),
             });
         };
-        let asset =
-            candidates.iter().find(|name| name.contains('@') && currency::can_denote(name, asset)).unwrap_or(asset);
-        match candidates.iter().find(|name| !currency::can_denote(name, asset)) {
+        let asset = candidates
+            .iter()
+            .find(|name| name.contains('@') && currency::can_refer_to_asset(name, asset))
+            .unwrap_or(asset);
+        match candidates.iter().find(|name| !currency::can_refer_to_asset(name, asset)) {
             Some(other) => Err(self.cell_fault(heading, value, &format!("is given both in {other} and in {asset}"))),
             None => Ok((*asset).to_owned()),
         }

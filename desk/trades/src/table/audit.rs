@@ -3,14 +3,14 @@
 
 use super::ambiguity::{DUPLICATE_COLUMN_DIFFERS, LATER_SETTLEMENT_DATE, POSSIBLE_AMOUNT};
 use super::columns::ColumnKind::{Price, Security, SettlementDate, TradeDate};
-use super::facts::RowFacts;
+use super::facts::ParsedRow;
 use super::layout::TableLayout;
 use super::meaning::RowReader;
 use super::rows::TableRow;
 use super::status::is_empty_placeholder;
 use super::unmapped_columns::ColumnTopic;
 use super::words::normalised_key;
-use crate::conventions::{Conventions, FileQuestion};
+use crate::conventions::{AmbiguityQuestion, FileConventions};
 use crate::decimal::Decimal;
 use crate::fault::quoted;
 use crate::line::DueStatus;
@@ -20,13 +20,13 @@ use crate::line::DueStatus;
 const QUESTIONS_MAX: usize = 100;
 /// The tolerance, in per cent, for detecting an unlabelled amount column. Integers that are within this tolerance of
 /// the cash amount in every row are treated as amounts instead of codes.
-const CASH_PROXIMITY_PERCENT: u128 = 25;
-const PRICE_MEANINGS: &[&str] = &["price_in_percent", "price_per_unit", "price_in_hundredths"];
+const CASH_AMOUNT_TOLERANCE_PERCENT: u128 = 25;
+const PRICE_COLUMN_MEANINGS: &[&str] = &["price_in_percent", "price_per_unit", "price_in_hundredths"];
 
 impl TableLayout {
     /// Returns whether the table has columns whose values [`ColumnAudit`] must check for ambiguities, such as unmapped
     /// columns or a price.
-    pub(super) fn needs_audit(&self) -> bool {
+    pub(super) fn needs_ambiguity_check(&self) -> bool {
         !self.unmapped_columns.is_empty()
             || self.has_column(Price)
             || self.has_column(TradeDate)
@@ -37,16 +37,16 @@ impl TableLayout {
 /// Checks every data row of a table for ambiguous values, and records at most one question for the user per column.
 pub(super) struct ColumnAudit<'a> {
     layout: &'a TableLayout,
-    bond_columns: Vec<usize>,
+    bond_column_indices: Vec<usize>,
     /// The column index and the question for the user about the first price without a unit. The question is asked only
     /// if another row's price is a percentage.
-    unitless_price_question: Option<(usize, FileQuestion)>,
+    unitless_price_question: Option<(usize, AmbiguityQuestion)>,
     has_percentage_price: bool,
     /// The unmapped columns that may contain amounts, because their numbers were close to the cash amount in every row
     /// so far. Each entry is `(column index, question for the user)`. The question is `None` until a number differs
     /// from the cash amount.
-    possible_amount_columns: Vec<(usize, Option<FileQuestion>)>,
-    questions: Vec<(usize, FileQuestion)>,
+    possible_amount_columns: Vec<(usize, Option<AmbiguityQuestion>)>,
+    column_questions: Vec<(usize, AmbiguityQuestion)>,
 }
 
 impl<'a> ColumnAudit<'a> {
@@ -56,18 +56,20 @@ impl<'a> ColumnAudit<'a> {
             layout.unmapped_columns.iter().filter(|it| may_be_cash(it.topic) && !it.has_identifiers);
         Self {
             layout,
-            bond_columns: layout.bond_columns(),
+            bond_column_indices: layout.bond_column_indices(),
             unitless_price_question: None,
             has_percentage_price: false,
             possible_amount_columns: near_cash_columns.map(|column| (column.index, None)).collect(),
-            questions: Vec::new(),
+            column_questions: Vec::new(),
         }
     }
 
-    pub(super) fn check_row(&mut self, row: &TableRow, conventions: &mut Conventions) {
+    pub(super) fn check_row(&mut self, row: &TableRow, conventions: &mut FileConventions) {
         let layout = self.layout;
         let line = layout.parse_line(row, conventions);
-        if matches!(line.due_status, DueStatus::Held | DueStatus::Cancelled) || self.questions.len() >= QUESTIONS_MAX {
+        if matches!(line.due_status, DueStatus::Held | DueStatus::Cancelled)
+            || self.column_questions.len() >= QUESTIONS_MAX
+        {
             return;
         }
         let security_column = RowReader { layout, row, conventions }
@@ -75,7 +77,7 @@ impl<'a> ColumnAudit<'a> {
             .ok()
             .flatten()
             .map(|(heading, _)| heading.index);
-        let facts = RowFacts::new(layout, row, &line, conventions);
+        let facts = ParsedRow::new(layout, row, &line, conventions);
         for column in &layout.unmapped_columns {
             let value = row.value(column.index).filter(|_| self.can_add_question_for_column(column.index));
             if let Some((reason, meanings)) = value.and_then(|value| facts.find_ambiguity(column, value)) {
@@ -89,7 +91,7 @@ impl<'a> ColumnAudit<'a> {
         self.check_possible_amount_columns(&facts);
     }
 
-    pub(super) fn finish(mut self) -> impl Iterator<Item = FileQuestion> {
+    pub(super) fn finish(mut self) -> impl Iterator<Item = AmbiguityQuestion> {
         let near_cash_columns =
             std::mem::take(&mut self.possible_amount_columns).into_iter().filter_map(|(index, it)| Some((index, it?)));
         for (index, question) in self
@@ -100,25 +102,26 @@ impl<'a> ColumnAudit<'a> {
             .chain(near_cash_columns)
         {
             if self.can_add_question_for_column(index) {
-                self.questions.push((index, question));
+                self.column_questions.push((index, question));
             }
         }
-        self.questions.into_iter().map(|(_, question)| question)
+        self.column_questions.into_iter().map(|(_, question)| question)
     }
 
     fn can_add_question_for_column(&self, index: usize) -> bool {
-        self.questions.len() < QUESTIONS_MAX && self.questions.iter().all(|(column, _)| *column != index)
+        self.column_questions.len() < QUESTIONS_MAX && self.column_questions.iter().all(|(column, _)| *column != index)
     }
 
-    fn check_possible_amount_columns(&mut self, facts: &RowFacts<'_>) {
-        let (layout, Some(row)) = (self.layout, &facts.figures) else { return };
+    fn check_possible_amount_columns(&mut self, facts: &ParsedRow<'_>) {
+        let (layout, Some(row)) = (self.layout, &facts.numeric_values) else { return };
         let hundredth = facts.unitless_price_column().and_then(|_| row.cash.times_power_of_ten(-2));
         self.possible_amount_columns.retain_mut(|(index, question)| {
             let Some(figure) = facts.numeric_cell(*index) else { return facts.row.value(*index).is_none() };
-            let is_near =
-                |cash: Decimal| cash >= Decimal::from_integer(100) && figure.is_near(cash, CASH_PROXIMITY_PERCENT);
+            let is_near = |cash: Decimal| {
+                cash >= Decimal::from_integer(100) && figure.is_near(cash, CASH_AMOUNT_TOLERANCE_PERCENT)
+            };
             let is_known = figure.equals(row.cash)
-                || row.is_net && figure.possible_values.iter().any(|it| row.may_be_gross_amount(*it));
+                || row.is_net_amount && figure.possible_values.iter().any(|it| row.may_be_gross_amount(*it));
             let is_still_near = is_near(row.cash) || hundredth.is_some_and(is_near);
             if is_still_near && question.is_none() && !is_known {
                 let reason = format!("is not read, and {}", POSSIBLE_AMOUNT.0);
@@ -128,26 +131,26 @@ impl<'a> ColumnAudit<'a> {
         });
     }
 
-    fn check_mapped_columns(&mut self, facts: &RowFacts<'_>, security: Option<usize>) {
+    fn check_mapped_columns(&mut self, facts: &ParsedRow<'_>, security: Option<usize>) {
         let (layout, row) = (self.layout, facts.row);
-        let Some(figures) = &facts.figures else { return };
+        let Some(figures) = &facts.numeric_values else { return };
         if let Some(price) = layout.columns_of_kind(Price).next() {
             if !figures.cash_agrees_with_price() {
                 self.add_question(row, price.index, "times the quantity does not equal the amount", &[]);
             } else if facts.unitless_price_column().is_some() && self.can_add_question_for_column(price.index) {
-                if facts.price_may_be_percentage(&self.bond_columns) {
+                if facts.price_may_be_percentage(&self.bond_column_indices) {
                     let reason = "may be in per cent or in hundredths, to judge by the rest of its row";
-                    self.add_question(row, price.index, reason, PRICE_MEANINGS);
+                    self.add_question(row, price.index, reason, PRICE_COLUMN_MEANINGS);
                 }
                 let reason = "may be in per cent or in hundredths, as it is in a row that has an amount";
                 self.unitless_price_question.get_or_insert_with(|| {
-                    (price.index, layout.column_question(row, price.index, reason, PRICE_MEANINGS))
+                    (price.index, layout.column_question(row, price.index, reason, PRICE_COLUMN_MEANINGS))
                 });
             }
             self.has_percentage_price |= figures.implies_percentage_price();
         }
         if let Some(trade_date) = layout.columns_of_kind(TradeDate).next()
-            && layout.value(row, SettlementDate).is_none()
+            && layout.cell_text(row, SettlementDate).is_none()
             && row.value(trade_date.index).is_some_and(|value| facts.is_later_date(value) == Some(true))
         {
             self.add_question(
@@ -176,7 +179,7 @@ impl<'a> ColumnAudit<'a> {
 
     fn add_question(&mut self, row: &TableRow, index: usize, reason: &str, meanings: &[&str]) {
         if self.can_add_question_for_column(index) {
-            self.questions.push((index, self.layout.column_question(row, index, reason, meanings)));
+            self.column_questions.push((index, self.layout.column_question(row, index, reason, meanings)));
         }
     }
 }
@@ -190,19 +193,19 @@ impl TableLayout {
         index: usize,
         reason: &str,
         meanings: &[&str],
-    ) -> FileQuestion {
+    ) -> AmbiguityQuestion {
         let value = row.value(index).unwrap_or_default();
-        let ignore = (meanings != PRICE_MEANINGS && !meanings.contains(&"ignore")).then_some("ignore");
+        let ignore = (meanings != PRICE_COLUMN_MEANINGS && !meanings.contains(&"ignore")).then_some("ignore");
         let readings = meanings.iter().copied().chain(ignore).filter_map(|meaning| match meaning {
-            "ignore" => Some((self.mapping_entry(index, meaning), "ignore this column".to_owned())),
-            _ => self.choice_for_meaning(index, meaning),
+            "ignore" => Some((self.format_column_mapping(index, meaning), "ignore this column".to_owned())),
+            _ => self.build_column_mapping_choice(index, meaning),
         });
         let column = self.column_label(index);
         let subject = format!("line {}: {} in column {} {reason}", row.line, quoted(value), quoted(&column));
-        FileQuestion {
+        AmbiguityQuestion {
             column,
             value: value.to_owned(),
-            ..FileQuestion::with_description(row.line, "columns", subject, readings)
+            ..AmbiguityQuestion::with_description(row.line, "columns", subject, readings)
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use super::columns::ColumnKind::{self, Price, Security};
 use super::columns::{ColumnHeading, ValueInterpretation};
-use super::facts::RowFacts;
+use super::facts::ParsedRow;
 use super::layout::TableLayout;
 use super::status::is_empty_placeholder;
 use super::unmapped_columns::{ColumnTopic, UnmappedColumn};
@@ -29,13 +29,13 @@ const ACCRUED_INTEREST_PERCENT_MAX: u128 = 10;
 impl TableLayout {
     /// Returns the indices of the columns with bond-specific headings, such as `Coupon` or `Maturity`, whether or not
     /// the columns are read.
-    pub(super) fn bond_columns(&self) -> Vec<usize> {
+    pub(super) fn bond_column_indices(&self) -> Vec<usize> {
         let is_bond_heading = |name: &str| BOND_HEADINGS.occurs_in(name) && !normalised_key(name).contains("dividend");
         (0..self.header.len()).filter(|index| is_bond_heading(&self.header[*index])).collect()
     }
 }
 
-impl RowFacts<'_> {
+impl ParsedRow<'_> {
     /// Returns the price column if the cash amount is computed from the price and the row does not specify the price's
     /// scale.
     pub(super) fn unitless_price_column(&self) -> Option<&ColumnHeading> {
@@ -45,7 +45,7 @@ impl RowFacts<'_> {
             .next()
             .filter(|price| price.interpretation == ValueInterpretation::Plain)?;
         let has_sign = price.name.contains('%') || self.row.value(price.index)?.contains('%');
-        (self.figures.as_ref()?.is_cash_computed && !has_sign).then_some(price)
+        (self.numeric_values.as_ref()?.is_cash_computed && !has_sign).then_some(price)
     }
 
     /// Whether the rest of the row suggests that the security is a bond, or that the price is not in whole currency
@@ -71,7 +71,7 @@ impl RowFacts<'_> {
         };
         let has_topic = |topics: &[ColumnTopic]| topics.contains(&column.topic);
         let is_code = || BOND_CODES.matches(&normalised_key(value));
-        let is_bond = || (BOND_WORDS.occurs_in(value) || is_code()) && !self.is_symbol(value);
+        let is_bond = || (BOND_WORDS.occurs_in(value) || is_code()) && !self.is_asset_symbol(value);
         !has_topic(&[BlockingFlag, Version, Quantity, RecognisedButUnused(ColumnKind::Quantity)])
             && ((has_topic(&[Currency]) && currency::code_for_subunit(value).is_some())
                 || (has_topic(&[Scale, Unknown, TransactionType])
@@ -84,7 +84,7 @@ impl RowFacts<'_> {
     /// Whether the column's number is about a hundredth of the cash amount. Small integers are excluded, because they
     /// may match by chance.
     fn is_hundredth_of_cash(&self, column: &UnmappedColumn) -> bool {
-        let hundredth = self.figures.as_ref().and_then(|row| row.cash.times_power_of_ten(-2));
+        let hundredth = self.numeric_values.as_ref().and_then(|row| row.cash.times_power_of_ten(-2));
         let Some((figure, hundredth)) = self.numeric_cell(column.index).zip(hundredth) else { return false };
         let is_large = hundredth >= Decimal::from_integer(100);
         let is_rounded = |decimals| hundredth.rounded(decimals).is_some_and(|it| figure.equals(it));

@@ -7,7 +7,7 @@ use super::layout::TableLayout;
 use super::rows::{TableReader, TableRow};
 use crate::currency;
 use crate::fault::UnreadableFile;
-use crate::mapping::{HiddenRows, NumericValueSource};
+use crate::mapping::{HiddenRowPolicy, NumericValueSource};
 use crate::text::{TextFormat, TextReader};
 use crate::workbook::CellKind;
 
@@ -24,11 +24,11 @@ impl TableLayout {
     /// its format adds. A skipped hidden row is returned empty.
     pub(crate) fn next_row<R: Read>(&self, rows: &mut TableReader<R>) -> Result<Option<TableRow>, UnreadableFile> {
         let Some(mut row) = rows.next_row()? else { return Ok(None) };
-        if row.is_hidden && row.line > self.header_line && self.mapping.hidden_rows == Some(HiddenRows::Skip) {
+        if row.is_hidden && row.line > self.header_line && self.mapping.hidden_rows == Some(HiddenRowPolicy::Skip) {
             (row.cells, row.cell_kinds) = (Vec::new(), Vec::new());
         }
-        let names_currency = self.value(&row, Currency).is_some()
-            || self.mapped_columns.iter().filter_map(|it| it.unit.as_deref()).any(currency::is_well_known);
+        let names_currency = self.cell_text(&row, Currency).is_some()
+            || self.mapped_columns.iter().filter_map(|it| it.unit.as_deref()).any(currency::is_well_known_currency);
         for (index, (cell, kind)) in row.cells.iter_mut().zip(&mut row.cell_kinds).enumerate() {
             let column = self.heading_at(index).map(|heading| heading.kind);
             let has_numbers = column.is_some_and(|column| column.has_numbers());
@@ -44,16 +44,16 @@ impl TableLayout {
                 continue;
             };
             if has_numbers {
-                // Use the displayed number instead of the stored number if the `number_cells` option says so. If the
-                // option is not set, keep both, so that the user can later be asked which to use.
+                // Use the displayed number instead of the stored number if the `numeric_value_source` option says so.
+                // If the option is not set, keep both, so that the user can later be asked which to use.
                 if let Some((NumericValueSource::Shown, Some(shown))) =
-                    self.mapping.number_cells.map(|it| (it, shown.take()))
+                    self.mapping.numeric_value_source.map(|it| (it, shown.take()))
                 {
                     *cell = shown;
                 }
                 if let Some((code, (digits, sign))) = local_currency.as_deref().zip(cell.split_once(' '))
                     && !names_currency
-                    && currency::can_denote(sign, code)
+                    && currency::can_refer_to_asset(sign, code)
                 {
                     *cell = format!("{digits} {code}");
                 }

@@ -18,8 +18,8 @@ pub(crate) enum ColumnKind {
     Seller,
     Payer,
     Payee,
-    Deliver,
-    Receive,
+    AmountToDeliver,
+    AmountToReceive,
     Quantity,
     Security,
     Amount,
@@ -31,21 +31,21 @@ pub(crate) enum ColumnKind {
     ExpiresIn,
     CounterpartyReference,
     Terms,
-    /// The row's status, such as `confirmed`. Like `Hold`, `Cancelled` and `DebitCredit`, this column can prevent
-    /// settlement but never changes the amounts or parties.
+    /// The row's status, such as `confirmed`. Like `HoldFlag`, `CancelledFlag` and `DebitCredit`, this column can
+    /// prevent settlement but never changes the amounts or parties.
     Status,
-    Hold,
-    Cancelled,
+    HoldFlag,
+    CancelledFlag,
     DebitCredit,
     /// An amount that is added to the cash amount. This kind has no standard heading, so the user must assign it in a
     /// column mapping. The same applies to `DeductedAmount` and `PriceFactor`.
     AddedAmount,
     DeductedAmount,
     PriceFactor,
-    /// The funding priority of a queued line. The headings for this column and for `LastDay` are recognised only in
-    /// queued files.
+    /// The funding priority of a queued line. The headings for this column and for `LastSettlementDay` are recognised
+    /// only in queued files.
     Priority,
-    LastDay,
+    LastSettlementDay,
 }
 
 /// How the values of a column are interpreted.
@@ -56,7 +56,7 @@ pub(crate) enum ValueInterpretation {
     NetAmount,
     Thousands,
     /// A charge borne by the row's party, which pays more when buying and receives less when selling.
-    Charge,
+    ChargePaidByParty,
     Percent,
     /// A price in hundredths of the currency, such as pence.
     Hundredths,
@@ -70,7 +70,7 @@ pub(crate) enum ValueInterpretation {
 pub struct ColumnMeaning {
     name: &'static str,
     /// How the column is read, or `None` if it is ignored.
-    pub(super) read_as: Option<(ColumnKind, ValueInterpretation)>,
+    pub(super) kind_and_interpretation: Option<(ColumnKind, ValueInterpretation)>,
 }
 
 /// The known columns, as `(kind, name in mappings, standard headings)`. The headings are normalised by
@@ -113,8 +113,8 @@ const KNOWN_COLUMNS: [(ColumnKind, &str, &str); 30] = [
         "payee",
         "payee creditor beneficiary recipient receiver to empfanger empfaenger beneficiaire an beneficiario",
     ),
-    (ColumnKind::Deliver, "deliver", "deliver delivers"),
-    (ColumnKind::Receive, "receive", "receive receives"),
+    (ColumnKind::AmountToDeliver, "deliver", "deliver delivers"),
+    (ColumnKind::AmountToReceive, "receive", "receive receives"),
     (
         ColumnKind::Quantity,
         "quantity",
@@ -163,9 +163,9 @@ const KNOWN_COLUMNS: [(ColumnKind, &str, &str); 30] = [
         "status",
         "tradestatus status state settlementstatus paymentstatus statut estado",
     ),
-    (ColumnKind::Hold, "hold", "hold onhold held holdflag holdindicator"),
+    (ColumnKind::HoldFlag, "hold", "hold onhold held holdflag holdindicator"),
     (
-        ColumnKind::Cancelled,
+        ColumnKind::CancelledFlag,
         "cancelled",
         "cancelled canceled cancelflag cancelledflag iscancelled storniert",
     ),
@@ -174,7 +174,7 @@ const KNOWN_COLUMNS: [(ColumnKind, &str, &str); 30] = [
     (ColumnKind::DeductedAmount, "deducted_amount", ""),
     (ColumnKind::PriceFactor, "price_factor", ""),
     (ColumnKind::Priority, "priority", ""),
-    (ColumnKind::LastDay, "last_day", ""),
+    (ColumnKind::LastSettlementDay, "last_day", ""),
 ];
 /// Additional headings that are recognised in a queued file, each with its meaning.
 pub(super) const QUEUED_FILE_HEADINGS: [(&str, &str); 4] = [
@@ -183,12 +183,12 @@ pub(super) const QUEUED_FILE_HEADINGS: [(&str, &str); 4] = [
     ("lastday", "last_day"),
     ("lastsettlementdate", "last_day"),
 ];
-const SPECIAL_MEANINGS: [(&str, ColumnKind, ValueInterpretation); 8] = [
+const MEANINGS_WITH_VALUE_INTERPRETATION: [(&str, ColumnKind, ValueInterpretation); 8] = [
     ("reference_as_written", ColumnKind::Reference, ValueInterpretation::ReferenceAsWritten),
     ("net_amount", ColumnKind::Amount, ValueInterpretation::NetAmount),
     ("amount_in_thousands", ColumnKind::Amount, ValueInterpretation::Thousands),
     ("quantity_in_thousands", ColumnKind::Quantity, ValueInterpretation::Thousands),
-    ("charge", ColumnKind::AddedAmount, ValueInterpretation::Charge),
+    ("charge", ColumnKind::AddedAmount, ValueInterpretation::ChargePaidByParty),
     ("price_per_unit", ColumnKind::Price, ValueInterpretation::PerUnit),
     ("price_in_percent", ColumnKind::Price, ValueInterpretation::Percent),
     ("price_in_hundredths", ColumnKind::Price, ValueInterpretation::Hundredths),
@@ -203,22 +203,33 @@ impl ColumnKind {
     /// Returns whether several columns of this kind can be read from one table. If not, only one column is read, and
     /// its duplicates must agree with it.
     pub(super) const fn may_repeat(self) -> bool {
-        use ColumnKind::{AddedAmount, Cancelled, Currency, DeductedAmount, Hold, PriceFactor, Security, Status};
-        matches!(self, Security | Currency | Status | Hold | Cancelled | AddedAmount | DeductedAmount | PriceFactor)
+        use ColumnKind::{
+            AddedAmount, CancelledFlag, Currency, DeductedAmount, HoldFlag, PriceFactor, Security, Status,
+        };
+        matches!(
+            self,
+            Security | Currency | Status | HoldFlag | CancelledFlag | AddedAmount | DeductedAmount | PriceFactor
+        )
     }
 
     pub(super) const fn has_numbers(self) -> bool {
-        use ColumnKind::{AddedAmount, Amount, DeductedAmount, Deliver, Price, PriceFactor, Quantity, Receive};
-        matches!(self, Deliver | Receive | Quantity | Amount | Price | AddedAmount | DeductedAmount | PriceFactor)
+        use ColumnKind::{
+            AddedAmount, Amount, AmountToDeliver, AmountToReceive, DeductedAmount, Price, PriceFactor, Quantity,
+        };
+        matches!(
+            self,
+            AmountToDeliver | AmountToReceive | Quantity | Amount | Price | AddedAmount | DeductedAmount | PriceFactor
+        )
     }
 }
 
 impl ColumnMeaning {
     fn all() -> impl Iterator<Item = Self> {
         let standard = KNOWN_COLUMNS.into_iter().map(|(column, name, _)| (name, column, ValueInterpretation::Plain));
-        let read =
-            standard.chain(SPECIAL_MEANINGS).map(|(name, column, form)| Self { name, read_as: Some((column, form)) });
-        read.chain([Self { name: "ignore", read_as: None }])
+        let read = standard
+            .chain(MEANINGS_WITH_VALUE_INTERPRETATION)
+            .map(|(name, column, form)| Self { name, kind_and_interpretation: Some((column, form)) });
+        read.chain([Self { name: "ignore", kind_and_interpretation: None }])
     }
 
     /// Returns the names of all column meanings that a mapping can assign.
@@ -251,7 +262,7 @@ pub(crate) struct ColumnHeading {
     pub(crate) interpretation: ValueInterpretation,
     /// The heading's precedence among columns of the same kind. The lowest rank wins, and rank 0 means that the user
     /// assigned the column's meaning explicitly.
-    pub(crate) rank: usize,
+    pub(crate) precedence_rank: usize,
     pub(crate) index: usize,
     /// The heading as written in the file.
     pub(crate) name: String,
@@ -271,7 +282,7 @@ impl ColumnHeading {
             Some(Self {
                 kind: column,
                 interpretation: form,
-                rank,
+                precedence_rank: rank,
                 index,
                 name: name.to_owned(),
                 unit: unit.map(str::to_owned),
@@ -289,14 +300,15 @@ impl ColumnHeading {
         let form =
             standard.filter(|_| form == ValueInterpretation::Plain).map_or(form, |standard| standard.interpretation);
         let unit = find_unit_sign(name)
-            .or(split_currency_code(name).map(|(_, code)| code).filter(|code| currency::is_well_known(code)));
+            .or(split_currency_code(name).map(|(_, code)| code).filter(|code| currency::is_well_known_currency(code)));
         let unit = unit.filter(|_| column.has_numbers()).map(str::to_owned);
-        Self { kind: column, interpretation: form, rank: 0, index, name: name.to_owned(), unit }
+        Self { kind: column, interpretation: form, precedence_rank: 0, index, name: name.to_owned(), unit }
     }
 
-    pub(super) fn meaning(&self) -> &'static str {
-        let form =
-            SPECIAL_MEANINGS.iter().find(|(_, column, form)| (*column, *form) == (self.kind, self.interpretation));
+    pub(super) fn meaning_name(&self) -> &'static str {
+        let form = MEANINGS_WITH_VALUE_INTERPRETATION
+            .iter()
+            .find(|(_, column, form)| (*column, *form) == (self.kind, self.interpretation));
         form.map_or_else(|| self.kind.name(), |(name, ..)| name)
     }
 
@@ -312,12 +324,12 @@ impl ColumnHeading {
 }
 
 fn find_unit_sign(name: &str) -> Option<&str> {
-    name.matches(|sign| matches!(sign, '%' | '‰') || currency::is_sign(sign)).next()
+    name.matches(|sign| matches!(sign, '%' | '‰') || currency::is_currency_sign(sign)).next()
 }
 
 /// Splits a heading that ends with a currency code into the preceding text and the code.
 fn split_currency_code(name: &str) -> Option<(&str, &str)> {
     let (before, code) = name.trim_end_matches([')', ']']).rsplit_once([' ', '(', '[', '_'])?;
     let is_code = code.len() == 3 && code.bytes().all(|letter| letter.is_ascii_uppercase());
-    (is_code || currency::is_well_known(code)).then_some((before, code))
+    (is_code || currency::is_well_known_currency(code)).then_some((before, code))
 }

@@ -9,7 +9,7 @@ use super::layout::TableLayout;
 use super::rows::TableRow;
 use super::unmapped_columns::{ColumnTopic, UnmappedColumn};
 use super::words::{WordList, normalised_key};
-use crate::conventions::FileQuestion;
+use crate::conventions::AmbiguityQuestion;
 use crate::fault::{UnreadableFile, quoted};
 use crate::line::{DueStatus, FileLine};
 
@@ -32,7 +32,7 @@ pub(super) struct DuplicateRowDetector<'a> {
     /// The columns to compare: the mapped date columns, followed by the unmapped id columns.
     compared_columns: Vec<usize>,
     seen_rows: Vec<SeenRow>,
-    question: Option<FileQuestion>,
+    question: Option<AmbiguityQuestion>,
 }
 
 impl<'a> DuplicateRowDetector<'a> {
@@ -108,7 +108,7 @@ impl<'a> DuplicateRowDetector<'a> {
         Ok(())
     }
 
-    pub(super) fn finish(self) -> Option<FileQuestion> {
+    pub(super) fn finish(self) -> Option<AmbiguityQuestion> {
         self.question
     }
 }

@@ -8,25 +8,25 @@ use super::audit::ColumnAudit;
 use super::columns::ColumnKind::{Price, Quantity, Security, Side};
 use super::columns::ColumnMeaning;
 use super::duplicate_rows::DuplicateRowDetector;
-use super::layout::{RecordKind, TableLayout, check_first_rows, find_in_first_rows};
+use super::layout::{TableContentKind, TableLayout, check_first_rows, find_in_first_rows};
 use super::results::result_columns;
 use super::rows::cell_value;
 use super::survey::RowChecker;
 use super::titles::TitleChecker;
 use super::unmapped_columns::UnmappedColumn;
 use super::words::normalised_key;
-use crate::conventions::{Conventions, FileQuestion, ReadingOptions};
+use crate::conventions::{AmbiguityQuestion, FileConventions, TradeFileReadOptions};
 use crate::fault::{UnreadableFile, quoted};
-use crate::mapping::{FileMapping, InterpretationReport, NamedMapping};
-use crate::review::{FileQuestions, FileReview, ReviewFault};
+use crate::mapping::{FieldMappingReport, FileMapping, NamedMapping};
+use crate::review::{AmbiguityQuestions, ReviewFault, ReviewedTradeFile};
 use crate::text::TextFormat;
 use crate::workbook::{MergedCells, UnpackedSheet};
 
 /// The maximum number of choices offered to the user when a required column is missing.
-const CHOICES_MAX: usize = 60;
+const MISSING_COLUMN_CHOICES_MAX: usize = 60;
 /// The maximum number of existing columns that would have to be ignored if the user accepted a suggested column
 /// meaning. A suggestion above this limit is not offered.
-const REPLACED_COLUMNS_MAX: usize = 16;
+const REPLACED_COLUMNS_PER_CHOICE_MAX: usize = 16;
 /// The minimum number of recognised headings that makes a sheet a candidate for containing trades, even if a required
 /// column is missing.
 const KNOWN_HEADINGS_MIN: usize = 3;
@@ -42,26 +42,26 @@ struct ChosenMapping {
 pub(crate) fn review_csv(
     mut source: impl Read + Seek,
     text_format: TextFormat,
-    options: ReadingOptions,
-) -> Result<FileReview, ReviewFault> {
+    options: TradeFileReadOptions,
+) -> Result<ReviewedTradeFile, ReviewFault> {
     let mapping = choose_mapping(&mut source, &[text_format], &options)?;
-    review_table(source, text_format, options, mapping, InterpretationReport::default(), &[])
+    review_table(source, text_format, options, mapping, FieldMappingReport::default(), &[])
 }
 
 pub(crate) fn review_workbook(
     mut source: impl Read + Seek,
     sheets: &[UnpackedSheet],
-    options: ReadingOptions,
-) -> Result<FileReview, ReviewFault> {
+    options: TradeFileReadOptions,
+) -> Result<ReviewedTradeFile, ReviewFault> {
     let forms: Vec<TextFormat> = sheets.iter().map(|sheet| TextFormat::for_sheet(&sheet.byte_range)).collect();
     let mapping = choose_mapping(&mut source, &forms, &options)?;
     let sheet = choose_sheet(&mut source, sheets, &mapping)?;
     let other_sheet_names =
         sheets.iter().filter(|other| other.byte_range != sheet.byte_range).map(|other| other.name.clone());
-    let report = InterpretationReport {
+    let report = FieldMappingReport {
         sheet: Some(sheet.name.clone()),
         sheets_not_read: other_sheet_names.collect(),
-        ..InterpretationReport::default()
+        ..FieldMappingReport::default()
     };
     review_table(source, TextFormat::for_sheet(&sheet.byte_range), options, mapping, report, &sheet.merged_ranges)
 }
@@ -70,15 +70,16 @@ pub(crate) fn review_workbook(
 fn choose_mapping(
     source: &mut (impl Read + Seek),
     forms: &[TextFormat],
-    options: &ReadingOptions,
+    options: &TradeFileReadOptions,
 ) -> Result<ChosenMapping, ReviewFault> {
-    let mut matching_mappings: Vec<&NamedMapping> = options.mapping.iter().collect();
+    let mut matching_mappings: Vec<&NamedMapping> = options.selected_mapping.iter().collect();
     let candidate_mappings =
-        options.saved_mappings.iter().filter(|saved| options.mapping.is_none() && !saved.header.is_empty());
-    let mut candidate_mappings: Vec<_> = candidate_mappings.map(|saved| (header_keys(&saved.header), saved)).collect();
+        options.saved_mappings.iter().filter(|saved| options.selected_mapping.is_none() && !saved.header.is_empty());
+    let mut candidate_mappings: Vec<_> =
+        candidate_mappings.map(|saved| (normalised_headings(&saved.header), saved)).collect();
     for form in forms {
         find_in_first_rows(source, form, |_, row| {
-            let keys = header_keys(&row.cells);
+            let keys = normalised_headings(&row.cells);
             matching_mappings
                 .extend(candidate_mappings.extract_if(.., |(header, _)| *header == keys).map(|(_, saved)| saved));
             candidate_mappings.is_empty().then_some(())
@@ -87,11 +88,11 @@ fn choose_mapping(
     if matching_mappings.len() > 1 {
         let readings = matching_mappings.iter().map(|saved| (saved.name.clone(), saved.name.clone()));
         let subject = "several saved mappings match this header".to_owned();
-        return Err(ambiguity_fault(FileQuestion::with_description(1, "mapping", subject, readings), None));
+        return Err(ambiguity_fault(AmbiguityQuestion::with_description(1, "mapping", subject, readings), None));
     }
     let explicit =
         FileMapping { decimal_mark: options.decimal_mark, date_order: options.date_order, ..FileMapping::default() };
-    let explicit = explicit.with_fallback(&options.overrides);
+    let explicit = explicit.with_fallback(&options.mapping_overrides);
     Ok(match matching_mappings.first() {
         Some(saved) => ChosenMapping {
             settings: explicit.with_fallback(&saved.settings),
@@ -103,7 +104,7 @@ fn choose_mapping(
 }
 
 /// Returns the normalised headings, excluding empty headings and the result columns of an earlier response file.
-pub(crate) fn header_keys(header: &[String]) -> Vec<String> {
+pub(crate) fn normalised_headings(header: &[String]) -> Vec<String> {
     let results = result_columns(header);
     let keys =
         header.iter().enumerate().filter(|(index, _)| !results.contains(index)).map(|(_, cell)| normalised_key(cell));
@@ -129,7 +130,7 @@ fn choose_sheet<'a>(
     }
     let mut candidates = Vec::new();
     for sheet in sheets {
-        let layout = TableLayout::find(source, &TextFormat::for_sheet(&sheet.byte_range), &mapping.settings, false)?;
+        let layout = TableLayout::detect(source, &TextFormat::for_sheet(&sheet.byte_range), &mapping.settings, false)?;
         candidates.extend(
             layout
                 .filter(|it| it.missing_column().is_none() || it.heading_by_kind.len() >= KNOWN_HEADINGS_MIN)
@@ -152,7 +153,7 @@ fn choose_sheet<'a>(
         )
     };
     Err(ambiguity_fault(
-        FileQuestion::with_description(1, "sheet", subject.to_owned(), candidates.iter().map(sheet_choice)),
+        AmbiguityQuestion::with_description(1, "sheet", subject.to_owned(), candidates.iter().map(sheet_choice)),
         None,
     ))
 }
@@ -160,15 +161,17 @@ fn choose_sheet<'a>(
 fn review_table(
     mut source: impl Read + Seek,
     text_format: TextFormat,
-    options: ReadingOptions,
+    options: TradeFileReadOptions,
     mapping: ChosenMapping,
-    report: InterpretationReport,
+    report: FieldMappingReport,
     merged: &[MergedCells],
-) -> Result<FileReview, ReviewFault> {
+) -> Result<ReviewedTradeFile, ReviewFault> {
     let no_header = "the file has no header: one of its first 100 rows must name the columns, such as reference, buyer, seller, \
          quantity, security, amount, currency, separated by commas, semicolons or tabs. Use the columns option to \
          map other headings, as in Deal:reference,Who:payee";
-    let Some(mut layout) = TableLayout::find(&mut source, &text_format, &mapping.settings, options.is_queued)? else {
+    let Some(mut layout) =
+        TableLayout::detect(&mut source, &text_format, &mapping.settings, options.should_queue_lines)?
+    else {
         check_first_rows(&mut source, &text_format)?;
         return Err(match mapping.name {
             Some(_) => mapping.mismatch_fault(no_header),
@@ -177,12 +180,12 @@ fn review_table(
     };
     layout.name_resolver.clone_from(&options.name_resolver);
     mapping.check_matches_layout(&layout)?;
-    let report = InterpretationReport { mapping_name: mapping.name, ..layout.fill_report(report) };
+    let report = FieldMappingReport { mapping_name: mapping.name, ..layout.fill_report(report) };
     layout.check_required_columns(&report)?;
     let FileMapping { decimal_mark, date_order, .. } = mapping.settings;
-    let is_matched_by_header = options.mapping.is_none();
-    let mut conventions = Conventions::new(ReadingOptions { decimal_mark, date_order, ..options });
-    conventions.mark_saved_conventions(&mapping.explicit_settings);
+    let is_matched_by_header = options.selected_mapping.is_none();
+    let mut conventions = FileConventions::new(TradeFileReadOptions { decimal_mark, date_order, ..options });
+    conventions.mark_inherited_from_saved_mapping(&mapping.explicit_settings);
 
     let (mut row_checker, mut lines) = (RowChecker::new(&layout, conventions.today, merged), 0);
     let mut titles = TitleChecker::new(&layout, &mapping.explicit_settings);
@@ -213,7 +216,7 @@ fn review_table(
     // last row.
     let mut audit = ColumnAudit::new(&layout);
     let mut rows = layout.row_reader(&mut source, &text_format)?;
-    while let Some(row) = if layout.needs_audit() { layout.next_row(&mut rows)? } else { None } {
+    while let Some(row) = if layout.needs_ambiguity_check() { layout.next_row(&mut rows)? } else { None } {
         if layout.is_data_row(&row) {
             audit.check_row(&row, &mut conventions);
         }
@@ -226,14 +229,17 @@ fn review_table(
         questions.push(duplicates);
     }
     if !questions.is_empty() {
-        return Err(ReviewFault::Ambiguous(Box::new(FileQuestions { questions, interpretation_report: Some(report) })));
+        return Err(ReviewFault::Ambiguous(Box::new(AmbiguityQuestions {
+            questions,
+            field_mapping_report: Some(report),
+        })));
     }
-    Ok(FileReview {
+    Ok(ReviewedTradeFile {
         text_format,
         layout: Some(layout),
         conventions,
         line_count: lines,
-        interpretation_report: Some(report),
+        field_mapping_report: Some(report),
     })
 }
 
@@ -245,10 +251,10 @@ fn ends_with_newline(source: &mut (impl Read + Seek)) -> Result<bool, Unreadable
     Ok(end.iter().any(|byte| matches!(byte, b'\n' | b'\r')))
 }
 
-fn ambiguity_fault(question: FileQuestion, report: Option<&InterpretationReport>) -> ReviewFault {
-    ReviewFault::Ambiguous(Box::new(FileQuestions {
+fn ambiguity_fault(question: AmbiguityQuestion, report: Option<&FieldMappingReport>) -> ReviewFault {
+    ReviewFault::Ambiguous(Box::new(AmbiguityQuestions {
         questions: vec![question],
-        interpretation_report: report.cloned(),
+        field_mapping_report: report.cloned(),
     }))
 }
 
@@ -257,12 +263,13 @@ impl ChosenMapping {
     /// absent, as long as at least one of the mapping's columns exists.
     fn check_matches_layout(&self, layout: &TableLayout) -> Result<(), ReviewFault> {
         let keys: BTreeSet<String> =
-            layout.header.iter().map(|cell| normalised_key(cell)).chain(layout.column_keys.clone()).collect();
+            layout.header.iter().map(|cell| normalised_key(cell)).chain(layout.column_mapping_keys.clone()).collect();
         let is_present = |heading: &str| keys.contains(&normalised_key(heading));
-        let columns = &self.settings.columns;
+        let columns = &self.settings.meaning_by_heading;
         let has_any = columns.keys().any(|heading| is_present(heading));
-        let missing =
-            columns.iter().filter(|(heading, meaning)| !is_present(heading) && (meaning.read_as.is_some() || !has_any));
+        let missing = columns.iter().filter(|(heading, meaning)| {
+            !is_present(heading) && (meaning.kind_and_interpretation.is_some() || !has_any)
+        });
         let missing: Vec<String> = missing.map(|(heading, _)| quoted(heading)).collect();
         if !missing.is_empty() {
             return Err(self.mismatch_fault(&format!(
@@ -273,8 +280,10 @@ impl ChosenMapping {
         }
         // Fail if the mapping assigns a meaning to a column that is not read, instead of silently ignoring the column.
         let mapped_keys: BTreeSet<String> = columns.keys().map(|heading| normalised_key(heading)).collect();
-        let unread_column =
-            layout.unmapped_columns.iter().find(|column| mapped_keys.contains(&layout.column_keys[column.index]));
+        let unread_column = layout
+            .unmapped_columns
+            .iter()
+            .find(|column| mapped_keys.contains(&layout.column_mapping_keys[column.index]));
         match unread_column.map(|column| quoted(&layout.column_label(column.index))) {
             Some(title) => Err(self.mismatch_fault(&format!(
                 "the meaning assigned to column {title} does not apply to this kind of row, or another column \
@@ -292,26 +301,29 @@ impl ChosenMapping {
 
 impl TableLayout {
     /// Fails if a required column is missing. The error asks the user to choose it from the unrecognised columns.
-    fn check_required_columns(&self, report: &InterpretationReport) -> Result<(), ReviewFault> {
+    fn check_required_columns(&self, report: &FieldMappingReport) -> Result<(), ReviewFault> {
         let Some((missing, meanings)) = self.missing_column() else { return Ok(()) };
         let subject = format!("line {}: the header has no column {missing}", self.header_line);
         let unrecognised_columns =
             self.unmapped_columns.iter().filter(|column| !cell_value(&self.header[column.index]).is_empty());
         let mut readings: Vec<(&UnmappedColumn, _)> =
             unrecognised_columns.flat_map(|column| meanings.iter().map(move |meaning| (column, meaning))).collect();
-        readings.sort_by_cached_key(|(column, meaning)| column.rank_for_meaning(&self.header[column.index], meaning));
-        let readings = readings.into_iter().take(CHOICES_MAX).map(|(&UnmappedColumn { index, .. }, meaning)| {
-            (
-                self.mapping_entry(index, meaning),
-                format!("{} is the {}", quoted(&self.column_label(index)), meaning.replace('_', " ")),
-            )
+        readings.sort_by_cached_key(|(column, meaning)| {
+            column.mapping_suggestion_sort_key(&self.header[column.index], meaning)
         });
+        let readings =
+            readings.into_iter().take(MISSING_COLUMN_CHOICES_MAX).map(|(&UnmappedColumn { index, .. }, meaning)| {
+                (
+                    self.format_column_mapping(index, meaning),
+                    format!("{} is the {}", quoted(&self.column_label(index)), meaning.replace('_', " ")),
+                )
+            });
         // If the file otherwise looks like payments, offer to read its buy/sell column as a debit/credit indicator,
         // because that column makes it look like a trade file.
         let is_payment = ![Quantity, Security, Price].into_iter().any(|column| self.has_column(column));
         let direction = self.columns_of_kind(Side).filter(|_| is_payment).map(|side| {
             (
-                self.mapping_entry(side.index, "debit_credit"),
+                self.format_column_mapping(side.index, "debit_credit"),
                 format!("{} is the direction of a payment", quoted(&side.name)),
             )
         });
@@ -319,7 +331,7 @@ impl TableLayout {
         Err(match readings.is_empty() {
             true => UnreadableFile::InvalidContent(subject).into(),
             false => ambiguity_fault(
-                FileQuestion::with_description(self.header_line, "columns", subject, readings),
+                AmbiguityQuestion::with_description(self.header_line, "columns", subject, readings),
                 Some(report),
             ),
         })
@@ -328,27 +340,28 @@ impl TableLayout {
     /// Builds the choice "read column `index` as `meaning`" for the user, as a `columns` option value and a
     /// description. The choice also ignores any column that it replaces. Returns `None` if the meaning cannot be
     /// applied to this table.
-    pub(super) fn choice_for_meaning(&self, index: usize, meaning: &str) -> Option<(String, String)> {
-        let (column, _) = meaning.parse::<ColumnMeaning>().ok()?.read_as?;
+    pub(super) fn build_column_mapping_choice(&self, index: usize, meaning: &str) -> Option<(String, String)> {
+        let (column, _) = meaning.parse::<ColumnMeaning>().ok()?.kind_and_interpretation?;
         let (mut option_value, mut description) =
-            (self.mapping_entry(index, meaning), format!("read it as {}", meaning.replace('_', " ")));
+            (self.format_column_mapping(index, meaning), format!("read it as {}", meaning.replace('_', " ")));
         if meaning == "charge" {
             "add it to buys and deduct it from sells".clone_into(&mut description);
-            if self.record_kind() != RecordKind::Trades || self.has_buyer_and_seller() {
+            if self.content_kind() != TableContentKind::Trades || self.has_buyer_and_seller() {
                 return None;
             }
         }
         let replaces = !column.may_repeat() || matches!(meaning, "security" | "currency");
         let mut replaced_columns =
             self.columns_of_kind(column).take_while(|_| replaces).filter(|replaced| replaced.index != index);
-        for replaced in replaced_columns.by_ref().take(REPLACED_COLUMNS_MAX) {
-            option_value = format!("{option_value},{}", self.mapping_entry(replaced.index, "ignore"));
+        for replaced in replaced_columns.by_ref().take(REPLACED_COLUMNS_PER_CHOICE_MAX) {
+            option_value = format!("{option_value},{}", self.format_column_mapping(replaced.index, "ignore"));
             description = format!("{description}, and ignore {}", quoted(&self.column_label(replaced.index)));
         }
-        (replaced_columns.next().is_none() && self.would_use_column(column)).then_some((option_value, description))
+        (replaced_columns.next().is_none() && self.would_use_additional_column(column))
+            .then_some((option_value, description))
     }
 
-    fn fill_report(&self, report: InterpretationReport) -> InterpretationReport {
+    fn fill_report(&self, report: FieldMappingReport) -> FieldMappingReport {
         let mut read: Vec<_> = self.mapped_columns.iter().collect();
         read.sort_by_key(|heading| heading.index);
         let results = self.existing_result_columns();
@@ -357,8 +370,11 @@ impl TableLayout {
         let input_columns = (0..width).filter(|index| !results.contains(index));
         let not_read = input_columns.clone().filter(|index| self.heading_at(*index).is_none());
         let header = input_columns.map(|index| cell_value(&self.header[index]).to_owned()).collect();
-        InterpretationReport {
-            used_fields: read.iter().map(|heading| (self.column_label(heading.index), heading.meaning())).collect(),
+        FieldMappingReport {
+            used_fields_with_meanings: read
+                .iter()
+                .map(|heading| (self.column_label(heading.index), heading.meaning_name()))
+                .collect(),
             ignored_fields: not_read.map(|index| self.column_label(index)).collect(),
             mapping_to_save: NamedMapping { name: String::new(), header, settings: self.mapping.clone() },
             ..report

@@ -1,17 +1,17 @@
 //! Collects the parties, amounts and due date of a parsed row, so that values in unmapped columns can be checked for
 //! contradictions.
 
-use super::figures::RowFigures;
-use super::layout::{RecordKind, TableLayout};
+use super::figures::RowNumericValues;
+use super::layout::{TableContentKind, TableLayout};
 use super::rows::TableRow;
 use super::status::is_buy;
-use crate::conventions::Conventions;
+use crate::conventions::FileConventions;
 use crate::line::{DueStatus, FileLine, LineOperation, TextAmount};
 
-pub(super) struct RowFacts<'a> {
+pub(super) struct ParsedRow<'a> {
     pub(super) layout: &'a TableLayout,
     pub(super) row: &'a TableRow,
-    pub(super) conventions: &'a Conventions,
+    pub(super) conventions: &'a FileConventions,
     pub(super) due_status: DueStatus,
     /// The row's party followed by its counterparty. If the row names a buyer and a seller, the seller is first. Empty
     /// if the row is invalid.
@@ -20,35 +20,37 @@ pub(super) struct RowFacts<'a> {
     /// Whether the row's own party, rather than its counterparty, pays the cash. `None` if the direction is unknown.
     pub(super) party_pays_cash: Option<bool>,
     pub(super) cash: Option<&'a TextAmount>,
-    pub(super) figures: Option<RowFigures<'a>>,
+    pub(super) numeric_values: Option<RowNumericValues<'a>>,
 }
 
-impl<'a> RowFacts<'a> {
+impl<'a> ParsedRow<'a> {
     pub(super) fn new(
         layout: &'a TableLayout,
         row: &'a TableRow,
         line: &'a FileLine,
-        conventions: &'a Conventions,
+        conventions: &'a FileConventions,
     ) -> Self {
         let (parties, amounts) = match &line.operation {
-            Ok(LineOperation::Trade(it)) => (vec![&*it.party, &*it.counterparty], vec![&it.deliver, &it.receive]),
+            Ok(LineOperation::Trade(it)) => {
+                (vec![&*it.party, &*it.counterparty], vec![&it.amount_to_deliver, &it.amount_to_receive])
+            }
             Ok(LineOperation::Instruction(it)) => (
                 [&*it.party].into_iter().chain(it.counterparty.as_deref()).collect(),
-                it.deliver.iter().chain(&it.receive).collect(),
+                it.amount_to_deliver.iter().chain(&it.amount_to_receive).collect(),
             ),
             Ok(_) | Err(_) => (Vec::new(), Vec::new()),
         };
-        let pays = match layout.record_kind() {
-            RecordKind::Trades if layout.has_buyer_and_seller() => Some(false),
-            RecordKind::Trades => layout.value(row, layout.side_column()).and_then(is_buy),
-            RecordKind::Payments => Some(true),
-            RecordKind::Instructions => (amounts.len() == 1).then_some(true),
+        let pays = match layout.content_kind() {
+            TableContentKind::Trades if layout.has_buyer_and_seller() => Some(false),
+            TableContentKind::Trades => layout.cell_text(row, layout.side_column()).and_then(is_buy),
+            TableContentKind::Payments => Some(true),
+            TableContentKind::Instructions => (amounts.len() == 1).then_some(true),
         };
         let (cash, quantity) = match pays {
             Some(pays) => (amounts.get(usize::from(!pays)).copied(), amounts.get(usize::from(pays)).copied()),
             None => (None, None),
         };
-        let figures = cash.and_then(|cash| RowFigures::new(layout, row, conventions, cash, quantity));
+        let figures = cash.and_then(|cash| RowNumericValues::new(layout, row, conventions, cash, quantity));
         Self {
             layout,
             row,
@@ -58,7 +60,7 @@ impl<'a> RowFacts<'a> {
             amounts,
             party_pays_cash: pays,
             cash,
-            figures,
+            numeric_values: figures,
         }
     }
 

@@ -5,7 +5,7 @@ use super::columns::ValueInterpretation;
 use super::layout::TableLayout;
 use super::rows::TableRow;
 use super::unmapped_columns::ColumnTopic;
-use crate::conventions::Conventions;
+use crate::conventions::FileConventions;
 use crate::decimal::Decimal;
 use crate::line::TextAmount;
 use crate::{currency, number};
@@ -28,7 +28,7 @@ pub(super) struct NumericCell<'a> {
 }
 
 impl<'a> NumericCell<'a> {
-    pub(super) fn parse(row: &'a TableRow, index: usize, conventions: &Conventions) -> Option<Self> {
+    pub(super) fn parse(row: &'a TableRow, index: usize, conventions: &FileConventions) -> Option<Self> {
         const SIGNS: [char; 4] = ['-', '\u{2212}', '(', ')'];
         let value = row.value(index).filter(|value| value.contains(|it: char| it.is_ascii_digit()))?;
         let (signed, unit) = number::split_unit(value.trim_matches(SIGNS));
@@ -54,27 +54,27 @@ impl<'a> NumericCell<'a> {
 
 /// The numeric values of a valid row.
 #[derive(Debug)]
-pub(super) struct RowFigures<'a> {
+pub(super) struct RowNumericValues<'a> {
     pub(super) cash: Decimal,
     pub(super) quantity: Option<Decimal>,
     pub(super) price: Option<NumericCell<'a>>,
     /// Whether the cash amount was computed as the quantity times the price.
     pub(super) is_cash_computed: bool,
     /// Whether the heading of the amount column indicates that it includes all charges.
-    pub(super) is_net: bool,
+    pub(super) is_net_amount: bool,
     /// Whether the row has a second currency besides the settlement currency, so that its numbers cannot be compared.
-    pub(super) has_other_currency: bool,
+    pub(super) has_second_currency: bool,
     /// The possible gross amounts computed from the price, each with its rounding tolerance.
     gross_amounts_from_price: Vec<(Decimal, Decimal)>,
     stated_gross_amounts: Vec<Decimal>,
     charges: Vec<Decimal>,
 }
 
-impl<'a> RowFigures<'a> {
+impl<'a> RowNumericValues<'a> {
     pub(super) fn new(
         layout: &TableLayout,
         row: &'a TableRow,
-        conventions: &Conventions,
+        conventions: &FileConventions,
         cash: &TextAmount,
         quantity: Option<&TextAmount>,
     ) -> Option<Self> {
@@ -106,26 +106,26 @@ impl<'a> RowFigures<'a> {
         for units in factors.filter_map(|factor| quantity?.times(factor)) {
             // Try the price both as a unit price and divided by 100, because it may be in per cent or in hundredths.
             for units in [Some(units), units.times_power_of_ten(-2)].into_iter().flatten() {
-                let gross = |price: &Decimal| Some((units.times(*price)?, units.times(price.rounding_error(2)?)?));
+                let gross = |price: &Decimal| Some((units.times(*price)?, units.times(price.rounding_error_max(2)?)?));
                 gross_from_price.extend(price.iter().flat_map(|price| &price.possible_values).filter_map(gross));
             }
         }
-        let is_cash_computed = layout.value(row, Amount).is_none() && quantity.is_some();
+        let is_cash_computed = layout.cell_text(row, Amount).is_none() && quantity.is_some();
         let currencies =
             layout.columns_of_kind(Currency).map(|it| it.index).chain(columns_with_topic(ColumnTopic::Currency));
         let mut currencies = currencies.filter_map(|index| row.value(index));
         let is_other =
-            |name: &str| !currency::can_denote(currency::code_for_subunit(name).unwrap_or(name), &cash.asset);
+            |name: &str| !currency::can_refer_to_asset(currency::code_for_subunit(name).unwrap_or(name), &cash.asset);
         Some(Self {
             cash: Decimal::parse(&cash.number)?,
             quantity,
             is_cash_computed,
-            is_net: !is_cash_computed
+            is_net_amount: !is_cash_computed
                 && layout
                     .heading_by_kind
                     .get(&Amount)
                     .is_some_and(|it| it.interpretation == ValueInterpretation::NetAmount),
-            has_other_currency: !is_cash_computed && currencies.any(is_other),
+            has_second_currency: !is_cash_computed && currencies.any(is_other),
             price,
             gross_amounts_from_price: gross_from_price,
             stated_gross_amounts: numbers(ColumnTopic::GrossAmount)
@@ -146,7 +146,7 @@ impl<'a> RowFigures<'a> {
         let is_zero = self.price.as_ref().is_none_or(|price| price.equals(Decimal::ZERO));
         is_zero
             || self.is_cash_computed
-            || self.has_other_currency
+            || self.has_second_currency
             || self
                 .gross_amounts_from_price
                 .iter()
@@ -157,7 +157,7 @@ impl<'a> RowFigures<'a> {
     pub(super) fn implies_percentage_price(&self) -> bool {
         let fifty_times = self.cash.times(Decimal::from_integer(50));
         let is_far_above = |price| self.quantity.and_then(|it| it.times(price)) > fifty_times;
-        !self.is_cash_computed && !self.has_other_currency && self.prices().any(is_far_above)
+        !self.is_cash_computed && !self.has_second_currency && self.prices().any(is_far_above)
     }
 
     /// Whether a number is small enough to be one of the charges in a net amount.
@@ -167,13 +167,13 @@ impl<'a> RowFigures<'a> {
             .times(Decimal::from_integer(UNLISTED_CHARGES_PERCENT_MAX))
             .and_then(|it| it.times_power_of_ten(-2));
         let has_gross = self.price.is_some() || !self.stated_gross_amounts.is_empty();
-        self.is_net && has_gross && figure.possible_values.iter().all(|it| Some(*it) <= charge_max)
+        self.is_net_amount && has_gross && figure.possible_values.iter().all(|it| Some(*it) <= charge_max)
     }
 
     /// Returns whether `number` could be the row's gross amount, which is the cash amount before charges.
     pub(super) fn may_be_gross_amount(&self, number: Decimal) -> bool {
         number == self.cash
-            || self.has_other_currency
+            || self.has_second_currency
             || (!self.is_cash_computed && self.is_consistent_with_gross(number, Decimal::ZERO))
     }
 
@@ -187,7 +187,7 @@ impl<'a> RowFigures<'a> {
         let matches_with_all_charges = |(gross, tolerance): (Decimal, Decimal)| {
             self.equals_gross_with_charges(gross, tolerance, false) && gross != self.cash
         };
-        self.is_net || (!self.is_cash_computed && gross.any(matches_with_all_charges))
+        self.is_net_amount || (!self.is_cash_computed && gross.any(matches_with_all_charges))
     }
 
     fn is_consistent_with_gross(&self, gross: Decimal, tolerance: Decimal) -> bool {
@@ -196,7 +196,7 @@ impl<'a> RowFigures<'a> {
         self.equals_gross_with_charges(
             gross,
             unlisted_charges
-                .filter(|_| self.is_net)
+                .filter(|_| self.is_net_amount)
                 .map_or(tolerance, |unlisted_charges| unlisted_charges.max(tolerance)),
             true,
         )
@@ -210,7 +210,8 @@ impl<'a> RowFigures<'a> {
             sums = sums.iter().flat_map(next).flatten().collect();
         }
         // Widen a non-zero tolerance, because the cash amount may be rounded or truncated to cents or to whole units.
-        let unit = self.cash.rounding_error(0).and_then(|half| half.plus(half)).filter(|_| tolerance > Decimal::ZERO);
+        let unit =
+            self.cash.rounding_error_max(0).and_then(|half| half.plus(half)).filter(|_| tolerance > Decimal::ZERO);
         let tolerance = unit.and_then(|unit| unit.min(Decimal::from_integer(1)).plus(tolerance)).unwrap_or(tolerance);
         sums.iter().any(|sum| sum.abs_diff(self.cash).is_some_and(|distance| distance <= tolerance))
     }

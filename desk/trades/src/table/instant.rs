@@ -1,11 +1,11 @@
 //! Parses the time and time zone that follow a date in a cell.
 
-use crate::conventions::Conventions;
+use crate::conventions::FileConventions;
 use crate::date::CalendarDay;
 use crate::line::DueStatus;
 
 /// Unambiguous time zone abbreviations, with their offsets in minutes east of UTC.
-const ZONES: [(&str, i64); 19] = [
+const TIME_ZONE_OFFSETS_MINUTES: [(&str, i64); 19] = [
     ("Z", 0),
     ("UTC", 0),
     ("GMT", 0),
@@ -30,10 +30,14 @@ const MILLIS_PER_DAY: i64 = 86_400_000;
 const INVALID_TIME_MESSAGE: &str = "has a time or zone that is not understood: write it as 2027-04-03T16:00:00+02:00";
 
 /// Determines when a row is due from its settlement date cell. A time counts only if it has a time zone.
-pub(super) fn due_status(text: &str, day: CalendarDay, conventions: &Conventions) -> Result<DueStatus, &'static str> {
+pub(super) fn due_status(
+    text: &str,
+    day: CalendarDay,
+    conventions: &FileConventions,
+) -> Result<DueStatus, &'static str> {
     let today = conventions.today;
     let due_on = |day| if day > today { DueStatus::OnDate(day) } else { DueStatus::Now };
-    match parse(text, day) {
+    match parse_time_to_unix_millis(text, day) {
         Ok(None) => Ok(due_on(day)),
         Ok(Some(instant)) if conventions.day_at(instant) == today => Ok(DueStatus::AtTime(instant)),
         Ok(Some(instant)) => Ok(due_on(conventions.day_at(instant))),
@@ -45,7 +49,7 @@ pub(super) fn due_status(text: &str, day: CalendarDay, conventions: &Conventions
 }
 
 /// Returns the cell's time on `day` in milliseconds since the Unix epoch, or `None` unless it has a time and a zone.
-pub(super) fn parse(text: &str, day: CalendarDay) -> Result<Option<u64>, &'static str> {
+pub(super) fn parse_time_to_unix_millis(text: &str, day: CalendarDay) -> Result<Option<u64>, &'static str> {
     let Some((before, after)) = text.split_once(':') else { return Ok(None) };
     let rest = after.trim_start_matches(|it: char| it.is_ascii_digit() || matches!(it, ':' | '.' | ','));
     let clock = &after[..after.len() - rest.len()];
@@ -74,7 +78,7 @@ fn seconds_since_midnight(hour: &str, clock: &str, meridiem: &str) -> Option<i64
 }
 
 fn utc_offset_minutes(zone: &str) -> Option<i64> {
-    if let Some((_, minutes)) = ZONES.iter().find(|(name, _)| *name == zone) {
+    if let Some((_, minutes)) = TIME_ZONE_OFFSETS_MINUTES.iter().find(|(name, _)| *name == zone) {
         return Some(*minutes);
     }
     let offset = zone.trim_start_matches("UTC").trim_start_matches("GMT").replace(':', "");

@@ -25,9 +25,9 @@ impl TableLayout {
             && (first.starts_with('#') || first.contains(' '))
             && first.bytes().filter(|byte| DELIMITERS.contains(byte)).count() < 2;
         let identifying_columns = [Reference, Action, Side, Party, Counterparty, Buyer, Seller, Payer, Payee, Terms];
-        let mut identifying_columns = identifying_columns.into_iter().filter_map(|column| self.value(row, column));
+        let mut identifying_columns = identifying_columns.into_iter().filter_map(|column| self.cell_text(row, column));
         let is_sum = match (identifying_columns.next(), identifying_columns.next()) {
-            (None, _) => is_total(first) || self.value(row, Security).is_none_or(is_total),
+            (None, _) => is_total(first) || self.cell_text(row, Security).is_none_or(is_total),
             (Some(only), None) => is_total(only),
             (Some(_), Some(_)) => false,
         };
@@ -66,7 +66,7 @@ impl TableLayout {
             let parts = value.split(|it| u8::try_from(it).is_ok_and(|byte| DELIMITERS.contains(&byte)));
             parts.filter(|part| ColumnHeading::recognise(0, part).is_some()).count() >= 3
         };
-        let is_only_words = self.value(row, Reference).is_some()
+        let is_only_words = self.cell_text(row, Reference).is_some()
             && self.mapped_columns.iter().any(|it| it.kind.has_numbers() && row.value(it.index).is_some())
             && !row.values().any(has_digit);
         known_heading_count >= 3

@@ -1,7 +1,7 @@
 //! Detects possible future settlement dates in unmapped columns, remarks and titles.
 
 use super::columns::ColumnKind::SettlementDate;
-use super::facts::RowFacts;
+use super::facts::ParsedRow;
 use super::unmapped_columns::{ColumnTopic, SETTLEMENT_WORDS, UnmappedColumn};
 use super::words::{WordList, normalised_words};
 use crate::date;
@@ -16,7 +16,7 @@ const YEARLESS_DATE_DAYS_AHEAD_MAX: i64 = 183;
 const PERIOD_UNITS: WordList = WordList("d day days bd tag tage tagen jour jours dia dias giorni week weeks");
 
 /// Returns every sequence of up to `words_max` consecutive words in `text`, shortest first.
-pub(super) fn phrases(text: &str, words_max: usize) -> Vec<String> {
+pub(super) fn word_ngrams(text: &str, words_max: usize) -> Vec<String> {
     let is_gap = |it: char| it.is_whitespace() || matches!(it, ':' | '=' | ';' | '(' | ')' | '[' | ']' | '"');
     let words: Vec<&str> = text.split(is_gap).filter(|word| !word.is_empty()).collect();
     let runs = (1..=words_max).flat_map(|length| words.windows(length));
@@ -30,7 +30,7 @@ pub(super) fn date_phrases(text: &str) -> Vec<String> {
         return Vec::new();
     }
     let without_times: Vec<&str> = text.split_whitespace().filter(|word| !date::is_time(word)).collect();
-    let mut candidates = phrases(&without_times.join(" "), DATE_WORDS_MAX);
+    let mut candidates = word_ngrams(&without_times.join(" "), DATE_WORDS_MAX);
     // Exclude phrases in which numbers are separated only by spaces, because they are not dates.
     let has_date_separators = |phrase: &str| {
         phrase.contains(char::is_alphabetic) || phrase.split(' ').rev().skip(1).all(|it| it.ends_with('.'))
@@ -50,9 +50,9 @@ pub(super) fn is_settlement_period(value: &str) -> bool {
             && normalised_words(unit).last().is_some_and(|word| PERIOD_UNITS.matches(word)))
 }
 
-impl RowFacts<'_> {
+impl ParsedRow<'_> {
     pub(super) fn has_settlement_date(&self) -> bool {
-        self.layout.value(self.row, SettlementDate).is_some()
+        self.layout.cell_text(self.row, SettlementDate).is_some()
     }
 
     /// Returns whether a value may be a settlement date later than the row's own. Columns of other dates, such as a
@@ -94,7 +94,7 @@ impl RowFacts<'_> {
         let today = self.conventions.today;
         let day = match value.len() {
             _ if self.has_settlement_date() || !is_digits(value) => None,
-            5 => value.parse().ok().and_then(date::from_serial),
+            5 => value.parse().ok().and_then(date::from_spreadsheet_serial),
             6 => date::parse_in_both_date_orders(&format!("20{value}"), today).ok().and_then(|days| days[0]),
             _ => None,
         };

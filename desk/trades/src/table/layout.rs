@@ -5,9 +5,10 @@ use std::io::{Read, Seek};
 use std::sync::Arc;
 
 use super::columns::ColumnKind::{
-    self, Action, AddedAmount, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit,
-    DeductedAmount, Deliver, ExpiresIn, Hold, LastDay, Party, Payee, Payer, Price, PriceFactor, Priority, Quantity,
-    Receive, Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
+    self, Action, AddedAmount, Amount, AmountToDeliver, AmountToReceive, Buyer, CancelledFlag, Counterparty,
+    CounterpartyReference, Currency, DebitCredit, DeductedAmount, ExpiresIn, HoldFlag, LastSettlementDay, Party, Payee,
+    Payer, Price, PriceFactor, Priority, Quantity, Reference, Security, Seller, SettlementDate, Side, Status, Terms,
+    TradeDate,
 };
 use super::columns::{ColumnHeading, ColumnMeaning, QUEUED_FILE_HEADINGS, ValueInterpretation};
 use super::rows::{TableReader, TableRow, cell_value};
@@ -26,7 +27,7 @@ const ADDRESS_HEADINGS: WordList = WordList("city zip* postcode postalcode stree
 
 /// The kind of record in each row of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RecordKind {
+pub(crate) enum TableContentKind {
     Instructions,
     Trades,
     Payments,
@@ -41,15 +42,15 @@ pub(crate) struct TableLayout {
     pub(super) header: Vec<String>,
     /// The key that identifies each column in a column mapping: its normalised heading, or its column number if the
     /// heading is empty or repeated.
-    pub(super) column_keys: Vec<String>,
+    pub(super) column_mapping_keys: Vec<String>,
     /// The heading that takes precedence for each kind of column.
     pub(super) heading_by_kind: BTreeMap<ColumnKind, ColumnHeading>,
     /// All columns that are read, in order of precedence.
     pub(super) mapped_columns: Vec<ColumnHeading>,
     /// The indices into `mapped_columns` for each kind of column.
-    mapped_indices_by_kind: BTreeMap<ColumnKind, Vec<usize>>,
+    mapped_column_indices_by_kind: BTreeMap<ColumnKind, Vec<usize>>,
     /// The index into `mapped_columns` for each column index.
-    mapped_index_by_column: BTreeMap<usize, usize>,
+    mapped_index_by_column_index: BTreeMap<usize, usize>,
     /// The columns that are neither read nor explicitly ignored, in header order.
     pub(super) unmapped_columns: Vec<UnmappedColumn>,
     /// The index of the column that would have supplied the reference by default. Set only if the user's column mapping
@@ -102,7 +103,7 @@ pub(super) fn check_first_rows(
 impl TableLayout {
     /// Finds the header, which is the first row with all the columns required for instructions, trades or payments.
     /// Falls back to the row with the most recognised headings, if it has at least two.
-    pub(super) fn find(
+    pub(super) fn detect(
         source: &mut (impl Read + Seek),
         text_format: &TextFormat,
         mapping: &FileMapping,
@@ -113,7 +114,7 @@ impl TableLayout {
             .filter(|_| is_queued)
             .filter_map(|(key, meaning)| Some((key.to_owned(), meaning.parse().ok()?)));
         let meanings = defaults
-            .chain(mapping.columns.iter().map(|(heading, meaning)| (normalised_key(heading), *meaning)))
+            .chain(mapping.meaning_by_heading.iter().map(|(heading, meaning)| (normalised_key(heading), *meaning)))
             .collect();
         let mut best_partial_match: Option<Self> = None;
         let full_match = find_in_first_rows(source, text_format, |delimiter, row| {
@@ -136,20 +137,22 @@ impl TableLayout {
     }
 
     fn with_header(delimiter: u8, row: TableRow, meanings: &BTreeMap<String, ColumnMeaning>) -> Self {
-        let keys = column_keys(&row.cells);
+        let keys = column_mapping_keys(&row.cells);
         let has_address = keys.iter().any(|key| ADDRESS_HEADINGS.matches(key));
         let heading = |(index, cell): (usize, &String)| match meaning_of(meanings, &keys[index], cell) {
-            Some(meaning) => Some(ColumnHeading::from_mapping(index, cell_value(cell), meaning.read_as?)),
+            Some(meaning) => {
+                Some(ColumnHeading::from_mapping(index, cell_value(cell), meaning.kind_and_interpretation?))
+            }
             None if keys[index] == "state" && has_address => None,
             None => ColumnHeading::recognise(index, cell_value(cell)),
         };
         let mut read_columns: Vec<ColumnHeading> = row.cells.iter().enumerate().filter_map(heading).collect();
-        read_columns.sort_by_key(|heading| heading.rank);
+        read_columns.sort_by_key(|heading| heading.precedence_rank);
         Self {
             delimiter,
             header_line: row.line,
             header: row.cells,
-            column_keys: keys,
+            column_mapping_keys: keys,
             heading_by_kind: read_columns.iter().rev().map(|heading| (heading.kind, heading.clone())).collect(),
             mapped_columns: read_columns,
             ..Self::default()
@@ -169,8 +172,8 @@ impl TableLayout {
             self.mapped_columns.iter().map(|it| (it.index, it)).collect();
         let results = self.existing_result_columns();
         let unmapped = self.header.iter().enumerate().filter(|(index, cell)| {
-            let is_ignored =
-                meaning_of(meanings, &self.column_keys[*index], cell).is_some_and(|it| it.read_as.is_none());
+            let is_ignored = meaning_of(meanings, &self.column_mapping_keys[*index], cell)
+                .is_some_and(|it| it.kind_and_interpretation.is_none());
             !is_ignored && !results.contains(index) && !heading_by_index.get(index).is_some_and(|it| is_read(it))
         });
         let unmapped = unmapped
@@ -180,15 +183,15 @@ impl TableLayout {
             .iter()
             .enumerate()
             .filter_map(|(index, cell)| ColumnHeading::recognise(index, cell_value(cell)));
-        let defaults = defaults.filter(|it| it.kind == Reference).min_by_key(|it| it.rank);
+        let defaults = defaults.filter(|it| it.kind == Reference).min_by_key(|it| it.precedence_rank);
         (self.default_reference_column, self.unmapped_columns, self.mapped_columns) = (
             defaults.filter(|it| !is_primary(it)).map(|it| it.index),
             unmapped.collect(),
             self.mapped_columns.iter().filter(|it| is_read(it)).cloned().collect(),
         );
         for (position, heading) in self.mapped_columns.iter().enumerate() {
-            self.mapped_indices_by_kind.entry(heading.kind).or_default().push(position);
-            self.mapped_index_by_column.insert(heading.index, position);
+            self.mapped_column_indices_by_kind.entry(heading.kind).or_default().push(position);
+            self.mapped_index_by_column_index.insert(heading.index, position);
         }
         self
     }
@@ -198,12 +201,16 @@ impl TableLayout {
     }
 
     pub(super) fn columns_of_kind(&self, column: ColumnKind) -> impl Iterator<Item = &ColumnHeading> {
-        self.mapped_indices_by_kind.get(&column).into_iter().flatten().map(|position| &self.mapped_columns[*position])
+        self.mapped_column_indices_by_kind
+            .get(&column)
+            .into_iter()
+            .flatten()
+            .map(|position| &self.mapped_columns[*position])
     }
 
     /// The heading of the column with this index, if the column is read.
     pub(super) fn heading_at(&self, index: usize) -> Option<&ColumnHeading> {
-        self.mapped_index_by_column.get(&index).map(|position| &self.mapped_columns[*position])
+        self.mapped_index_by_column_index.get(&index).map(|position| &self.mapped_columns[*position])
     }
 
     pub(super) fn is_unmapped(&self, index: usize) -> bool {
@@ -212,21 +219,21 @@ impl TableLayout {
 
     /// Returns whether an additional column of this kind would be read without changing the table's kind of record, for
     /// example from payments to trades.
-    pub(super) fn would_use_column(&self, column: ColumnKind) -> bool {
+    pub(super) fn would_use_additional_column(&self, column: ColumnKind) -> bool {
         let placeholder =
             |column: &ColumnKind| (*column, ColumnHeading::from_mapping(0, "", (*column, ValueInterpretation::Plain)));
         let extended_layout = Self {
             heading_by_kind: self.heading_by_kind.keys().chain([&column]).map(placeholder).collect(),
             ..Self::default()
         };
-        extended_layout.record_kind() == self.record_kind() && extended_layout.uses_column(column)
+        extended_layout.content_kind() == self.content_kind() && extended_layout.uses_column(column)
     }
 
     /// Returns a column's name for use in messages. Includes the column number if the heading is empty or repeated.
     pub(super) fn column_label(&self, index: usize) -> String {
         let heading_text = cell_value(&self.header[index]).chars().take(HEADING_CHARACTERS_MAX);
         let heading_text: String = heading_text.map(|it| if it.is_control() { ' ' } else { it }).collect();
-        match (self.is_keyed_by_number(index), heading_text.is_empty()) {
+        match (self.is_column_identified_by_number(index), heading_text.is_empty()) {
             (true, true) => format!("column {}", index + 1),
             (true, false) => format!("{heading_text} (column {})", index + 1),
             (false, _) => heading_text,
@@ -235,20 +242,20 @@ impl TableLayout {
 
     /// Returns the `columns` option entry that assigns `meaning` to a column. The entry needs no quoting in a URL or a
     /// shell.
-    pub(super) fn mapping_entry(&self, index: usize, meaning: &str) -> String {
-        match self.is_keyed_by_number(index) {
+    pub(super) fn format_column_mapping(&self, index: usize, meaning: &str) -> String {
+        match self.is_column_identified_by_number(index) {
             true => format!("column_{}:{meaning}", index + 1),
             false => format!("{}:{meaning}", normalised_words(cell_value(&self.header[index])).join("_")),
         }
     }
 
-    fn is_keyed_by_number(&self, index: usize) -> bool {
-        self.column_keys[index] != normalised_key(&self.header[index])
+    fn is_column_identified_by_number(&self, index: usize) -> bool {
+        self.column_mapping_keys[index] != normalised_key(&self.header[index])
     }
 
     /// Infers from the columns whether the rows are instructions, trades or payments. Any trade-specific column rules
     /// out payments, so that a misspelt heading never turns a sale into a free delivery.
-    pub(super) fn record_kind(&self) -> RecordKind {
+    pub(super) fn content_kind(&self) -> TableContentKind {
         let has = |column| self.has_column(column);
         let moves_one_asset = match (has(Quantity), has(Amount)) {
             (true, false) => has(Payee),
@@ -256,20 +263,20 @@ impl TableLayout {
             (true, true) => false,
             (false, false) => !has(Security),
         };
-        if has(Deliver) || (has(Action) && !has(Quantity) && !has(Amount)) {
-            RecordKind::Instructions
+        if has(AmountToDeliver) || (has(Action) && !has(Quantity) && !has(Amount)) {
+            TableContentKind::Instructions
         } else if [Buyer, Seller, Side, Price].into_iter().any(has)
             || (has(Security) && has(Currency))
             || !moves_one_asset
         {
-            RecordKind::Trades
+            TableContentKind::Trades
         } else {
-            RecordKind::Payments
+            TableContentKind::Payments
         }
     }
 
     pub(super) fn has_buyer_and_seller(&self) -> bool {
-        self.record_kind() == RecordKind::Trades && self.has_column(Buyer) && self.has_column(Seller)
+        self.content_kind() == TableContentKind::Trades && self.has_column(Buyer) && self.has_column(Seller)
     }
 
     /// Returns the column that specifies buy or sell.
@@ -279,21 +286,32 @@ impl TableLayout {
 
     /// Returns whether this kind of column applies to the table's kind of record (instructions, trades or payments).
     pub(super) fn uses_column(&self, column: ColumnKind) -> bool {
-        match (self.record_kind(), column) {
-            (_, Reference | Action | SettlementDate | TradeDate | Status | Hold | Cancelled | Priority | LastDay) => {
-                true
-            }
-            (RecordKind::Instructions, _) => {
-                matches!(column, Party | Counterparty | Deliver | Receive | ExpiresIn | CounterpartyReference | Terms)
+        match (self.content_kind(), column) {
+            (
+                _,
+                Reference | Action | SettlementDate | TradeDate | Status | HoldFlag | CancelledFlag | Priority
+                | LastSettlementDay,
+            ) => true,
+            (TableContentKind::Instructions, _) => {
+                matches!(
+                    column,
+                    Party
+                        | Counterparty
+                        | AmountToDeliver
+                        | AmountToReceive
+                        | ExpiresIn
+                        | CounterpartyReference
+                        | Terms
+                )
             }
             (_, Amount | Security | Currency | AddedAmount | DeductedAmount) => true,
-            (RecordKind::Trades, Quantity | Price | PriceFactor | ExpiresIn | CounterpartyReference) => true,
-            (RecordKind::Trades, Buyer | Seller) => self.has_buyer_and_seller(),
-            (RecordKind::Trades, Side | Party | Counterparty | DebitCredit) => !self.has_buyer_and_seller(),
-            (RecordKind::Payments, Payer | Payee | Quantity | DebitCredit) => true,
-            (RecordKind::Payments, Party) => !self.has_column(Payer),
-            (RecordKind::Payments, Counterparty) => !self.has_column(Payee),
-            (RecordKind::Trades | RecordKind::Payments, _) => false,
+            (TableContentKind::Trades, Quantity | Price | PriceFactor | ExpiresIn | CounterpartyReference) => true,
+            (TableContentKind::Trades, Buyer | Seller) => self.has_buyer_and_seller(),
+            (TableContentKind::Trades, Side | Party | Counterparty | DebitCredit) => !self.has_buyer_and_seller(),
+            (TableContentKind::Payments, Payer | Payee | Quantity | DebitCredit) => true,
+            (TableContentKind::Payments, Party) => !self.has_column(Payer),
+            (TableContentKind::Payments, Counterparty) => !self.has_column(Payee),
+            (TableContentKind::Trades | TableContentKind::Payments, _) => false,
         }
     }
 
@@ -309,17 +327,17 @@ impl TableLayout {
             [.., true] => &["counterparty"],
             _ => &["counterparty", "buyer"],
         };
-        let requirements: Vec<(bool, &str, &[&str])> = match self.record_kind() {
-            RecordKind::Instructions => vec![
+        let requirements: Vec<(bool, &str, &[&str])> = match self.content_kind() {
+            TableContentKind::Instructions => vec![
                 (has(Reference) || has(Terms), "\"reference\"", &["reference"]),
                 (has(Action) || has(Counterparty), "\"action\" or \"counterparty\"", &["action", "counterparty"]),
                 (
-                    has(Action) || has(Receive),
+                    has(Action) || has(AmountToReceive),
                     "\"receive\" for a swap, or \"action\" for a payment",
                     &["receive", "action"],
                 ),
             ],
-            RecordKind::Trades => vec![
+            TableContentKind::Trades => vec![
                 (has(Reference), "\"reference\", which ensures that a trade settles only once", &["reference"]),
                 (has_sides, "for the parties: \"buyer\" and \"seller\", or \"side\" and \"counterparty\"", sides),
                 (has(Quantity), "\"quantity\"", &["quantity", "quantity_in_thousands"]),
@@ -330,7 +348,7 @@ impl TableLayout {
                     &["amount", "amount_in_thousands", "price_per_unit", "price_in_percent", "price_in_hundredths"],
                 ),
             ],
-            RecordKind::Payments => vec![
+            TableContentKind::Payments => vec![
                 (has(Reference), "\"reference\", which ensures that a payment settles only once", &["reference"]),
                 (has(Payee) || has(Counterparty), "\"payee\"", &["payee"]),
                 (has(Amount) || has(Quantity), "\"amount\"", &["amount", "amount_in_thousands"]),
@@ -339,14 +357,14 @@ impl TableLayout {
         requirements.into_iter().find(|(is_met, ..)| !is_met).map(|(_, missing, meanings)| (missing, meanings))
     }
 
-    pub(super) fn value<'a>(&self, row: &'a TableRow, column: ColumnKind) -> Option<&'a str> {
+    pub(super) fn cell_text<'a>(&self, row: &'a TableRow, column: ColumnKind) -> Option<&'a str> {
         row.value(self.heading_by_kind.get(&column)?.index)
     }
 }
 
 /// Returns the mapping key of each column. Only empty or repeated headings are keyed by column number, so that a
 /// mapping never matches the wrong column by chance.
-fn column_keys(header: &[String]) -> Vec<String> {
+fn column_mapping_keys(header: &[String]) -> Vec<String> {
     let keys: Vec<String> = header.iter().map(|cell| normalised_key(cell)).collect();
     let mut counts = BTreeMap::<&str, usize>::new();
     keys.iter().for_each(|key| *counts.entry(key).or_default() += 1);

@@ -2,35 +2,37 @@
 
 use super::columns::ColumnHeading;
 use super::columns::ColumnKind::{
-    self, Action, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit, Deliver,
-    ExpiresIn, Hold, LastDay, Party, Payee, Payer, Price, Priority, Quantity, Receive, Reference, Security, Seller,
-    SettlementDate, Side, Status, Terms, TradeDate,
+    self, Action, Amount, AmountToDeliver, AmountToReceive, Buyer, CancelledFlag, Counterparty, CounterpartyReference,
+    Currency, DebitCredit, ExpiresIn, HoldFlag, LastSettlementDay, Party, Payee, Payer, Price, Priority, Quantity,
+    Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
 };
 use super::instant;
 use super::kinds::is_subtotal_reference;
-use super::layout::{RecordKind, TableLayout};
+use super::layout::{TableContentKind, TableLayout};
 use super::rows::{TableRow, cell_value};
 use super::status::{RowStatus, is_amendment, is_buy, is_debit_in_direction_column, may_block_settlement, parse_flag};
-use crate::conventions::{Conventions, LocatedValue};
+use crate::conventions::{FileConventions, LocatedValue};
 use crate::fault::LineFault;
-use crate::line::{DueStatus, FileLine, LineOperation, ParsedInstruction, ParsedTrade, QueuedTerms, TradeScope};
+use crate::line::{
+    DueStatus, FileLine, InstructedSides, LineOperation, ParsedInstruction, ParsedTrade, QueueingOptions,
+};
 use crate::{encoding, number};
 
 const PRIORITIES: std::ops::RangeInclusive<u8> = 1..=9;
 const ACTIONS: [&str; 8] = ["pay", "issue", "swap", "propose", "accept", "reject", "withdraw", "trade"];
 
 impl TableLayout {
-    pub(crate) fn parse_line(&self, row: &TableRow, conventions: &mut Conventions) -> FileLine {
+    pub(crate) fn parse_line(&self, row: &TableRow, conventions: &mut FileConventions) -> FileLine {
         let mut reader = RowReader { layout: self, row, conventions };
-        let mut queued_terms = QueuedTerms::default();
+        let mut queued_terms = QueueingOptions::default();
         let operation = reader
             .parse_operation()
-            .and_then(|operation| reader.read_queued_terms(&mut queued_terms).map(|()| operation));
+            .and_then(|operation| reader.read_queueing_options(&mut queued_terms).map(|()| operation));
         let parsed_due_status = if operation.is_ok() { reader.parse_due_status() } else { Ok(DueStatus::Now) };
         let (parsed_due_status, operation) = match reader.blocking_status() {
             // If the row's cells are misaligned with the header, put the row on hold instead of acting on its status,
             // which could withdraw the wrong trade.
-            Some(_) if reader.check_alignment().is_err() => (DueStatus::Held, operation),
+            Some(_) if reader.check_cells_align_with_header().is_err() => (DueStatus::Held, operation),
             Some((RowStatus::Cancelled, value)) => (
                 DueStatus::Cancelled,
                 operation.map_err(|_other| value.fault("marks the row as not to be settled: remove the row")),
@@ -40,7 +42,7 @@ impl TableLayout {
                 let reason = format!(
                     "may mean that the row is not to be settled: write confirmed, empty the cell, or remove the \
                      row. If the column never affects settlement, answer columns={}",
-                    self.mapping_entry(index, "ignore")
+                    self.format_column_mapping(index, "ignore")
                 );
                 (DueStatus::Held, Err(value.fault(&reason)))
             }
@@ -49,15 +51,15 @@ impl TableLayout {
             Some((RowStatus::Ready, _)) | None => parsed_due_status
                 .map_or_else(|fault| (DueStatus::Now, Err(fault)), |parsed_due_status| (parsed_due_status, operation)),
         };
-        let reference = self.value(row, Reference);
+        let reference = self.cell_text(row, Reference);
         FileLine {
-            number: row.line,
+            line_number: row.line,
             reference: reference.map(str::to_owned),
             legacy_references: self.legacy_references(row, reference),
             due_status: parsed_due_status,
             operation,
             iso_details: None,
-            queued_terms,
+            queueing_options: queued_terms,
         }
     }
 
@@ -83,18 +85,18 @@ impl TableLayout {
 pub(super) struct RowReader<'a> {
     pub(super) layout: &'a TableLayout,
     pub(super) row: &'a TableRow,
-    pub(super) conventions: &'a mut Conventions,
+    pub(super) conventions: &'a mut FileConventions,
 }
 
 impl<'a> RowReader<'a> {
     fn parse_operation(&mut self) -> Result<LineOperation, LineFault> {
-        self.check_alignment()?;
+        self.check_cells_align_with_header()?;
         self.infer_conventions();
         self.check_references()?;
-        match self.layout.record_kind() {
-            RecordKind::Instructions => self.parse_instruction(),
-            RecordKind::Trades => self.required_cell(Reference).and_then(|_| self.parse_trade()),
-            RecordKind::Payments => self.required_cell(Reference).and_then(|_| self.parse_payment()),
+        match self.layout.content_kind() {
+            TableContentKind::Instructions => self.parse_instruction(),
+            TableContentKind::Trades => self.required_cell(Reference).and_then(|_| self.parse_trade()),
+            TableContentKind::Payments => self.required_cell(Reference).and_then(|_| self.parse_payment()),
         }
     }
 
@@ -104,21 +106,24 @@ impl<'a> RowReader<'a> {
         instant::due_status(value.text, day, self.conventions).map_err(|reason| value.fault(reason))
     }
 
-    fn read_queued_terms(&mut self, queued_terms: &mut QueuedTerms) -> Result<(), LineFault> {
-        let is_queued = self.conventions.is_queued;
+    fn read_queueing_options(&mut self, queued_terms: &mut QueueingOptions) -> Result<(), LineFault> {
+        let is_queued = self.conventions.should_queue_lines;
         queued_terms.is_amendment = self
             .layout
             .columns_of_kind(Status)
             .chain(self.layout.columns_of_kind(Action))
             .filter_map(|it| self.cell_under_heading(it))
             .any(|it| self.requests_amendment(it.text));
-        if let Some(value) = self.cell(LastDay) {
+        if let Some(value) = self.cell(LastSettlementDay) {
             let day = self.conventions.parse_date(value)?;
-            let day = instant::parse(value.text, day).ok().flatten().map_or(day, |it| self.conventions.day_at(it));
+            let day = instant::parse_time_to_unix_millis(value.text, day)
+                .ok()
+                .flatten()
+                .map_or(day, |it| self.conventions.day_at(it));
             if day < self.conventions.today && !is_queued {
                 return Err(value.fault("has passed"));
             }
-            queued_terms.last_day = Some(day);
+            queued_terms.last_settlement_day = Some(day);
         }
         if let Some(value) = self.cell(Priority) {
             let priority = value.text.parse().ok().filter(|priority| PRIORITIES.contains(priority));
@@ -133,20 +138,20 @@ impl<'a> RowReader<'a> {
         };
         let date = self.conventions.parse_date(value).and_then(|day| {
             queued_terms.settlement_date = Some(day);
-            instant::parse(value.text, day).map_err(|reason| value.fault(reason))
+            instant::parse_time_to_unix_millis(value.text, day).map_err(|reason| value.fault(reason))
         });
         queued_terms.due_at_ms = if is_queued { date? } else { date.unwrap_or_default() };
         Ok(())
     }
 
     fn requests_amendment(&self, word: &str) -> bool {
-        self.conventions.is_queued && is_amendment(word)
+        self.conventions.should_queue_lines && is_amendment(word)
     }
 
     /// Returns which sides of a trade are instructed by a row with a party and a counterparty: only the party's side in
     /// a queued file, and both sides otherwise.
-    const fn default_scope(&self) -> TradeScope {
-        if self.conventions.is_queued { TradeScope::OwnSide } else { TradeScope::BothSides }
+    const fn default_instructed_sides(&self) -> InstructedSides {
+        if self.conventions.should_queue_lines { InstructedSides::OwnSide } else { InstructedSides::BothSides }
     }
 
     fn check_references(&self) -> Result<(), LineFault> {
@@ -167,7 +172,7 @@ impl<'a> RowReader<'a> {
     }
 
     /// Refuses a row whose cells are misaligned with the header.
-    fn check_alignment(&self) -> Result<(), LineFault> {
+    fn check_cells_align_with_header(&self) -> Result<(), LineFault> {
         let (cells, width) = (&self.row.cells, self.layout.header.len());
         // Accept extra empty cells at the end as padding, unless an unquoted comma may have split a number and shifted
         // the cells.
@@ -177,7 +182,8 @@ impl<'a> RowReader<'a> {
                 && next.is_some_and(|next| next.starts_with(|character: char| character.is_ascii_digit()))
         };
         if cells.iter().skip(width).any(|cell| !cell_value(cell).is_empty())
-            || (cells.len() > width && [Deliver, Receive, Quantity, Amount, Price].into_iter().any(may_be_split_number))
+            || (cells.len() > width
+                && [AmountToDeliver, AmountToReceive, Quantity, Amount, Price].into_iter().any(may_be_split_number))
         {
             let reason = "has more cells than the header: put a value that contains the delimiter in quotation marks";
             return Err(LineFault::new("row", reason));
@@ -199,10 +205,10 @@ impl<'a> RowReader<'a> {
             parse_flag(value).map_or(RowStatus::parse(value), |is_set| if is_set { set } else { RowStatus::Ready })
         };
         let column_status = |heading: &'a ColumnHeading| {
-            let value = [Status, Hold, Cancelled, Action]
+            let value = [Status, HoldFlag, CancelledFlag, Action]
                 .contains(&heading.kind)
                 .then(|| self.cell_under_heading(heading))??;
-            let status = match (heading.kind == Hold, heading.kind == Cancelled) {
+            let status = match (heading.kind == HoldFlag, heading.kind == CancelledFlag) {
                 (true, _) => flag_status(value.text, RowStatus::Held),
                 (_, true) => flag_status(value.text, RowStatus::Cancelled),
                 _ if self.requests_amendment(value.text) => RowStatus::Ready,
@@ -222,8 +228,8 @@ impl<'a> RowReader<'a> {
     fn is_status_in_action_column(&self, action: &str) -> bool {
         let layout = self.layout;
         let is_new = ["trade", "add", "insert", "create"].iter().any(|word| action.eq_ignore_ascii_case(word));
-        let has_sides =
-            layout.record_kind() == RecordKind::Trades && (layout.has_column(Side) || layout.has_buyer_and_seller());
+        let has_sides = layout.content_kind() == TableContentKind::Trades
+            && (layout.has_column(Side) || layout.has_buyer_and_seller());
         may_block_settlement(action) || (has_sides && !is_new && is_buy(action).is_none())
     }
 
@@ -237,7 +243,7 @@ impl<'a> RowReader<'a> {
             };
             if heading.kind.has_numbers() {
                 self.conventions.observe_number(number::split_unit(value).0);
-            } else if matches!(heading.kind, SettlementDate | TradeDate | LastDay) {
+            } else if matches!(heading.kind, SettlementDate | TradeDate | LastSettlementDay) {
                 self.conventions.observe_date(value);
             }
         }
@@ -246,7 +252,7 @@ impl<'a> RowReader<'a> {
     fn parse_instruction(&mut self) -> Result<LineOperation, LineFault> {
         let action = match self.layout.has_column(Action) {
             true if self.cell(Action).is_some_and(|it| self.requests_amendment(it.text)) => {
-                if self.cell(Receive).is_some() { "trade" } else { "pay" }
+                if self.cell(AmountToReceive).is_some() { "trade" } else { "pay" }
             }
             true => self.parse_action(&ACTIONS)?,
             false => "trade",
@@ -258,22 +264,32 @@ impl<'a> RowReader<'a> {
             return Ok(LineOperation::Trade(ParsedTrade {
                 party,
                 counterparty: self.required_cell(Counterparty)?.text.to_owned(),
-                deliver: self.parse_amount(Deliver, None)?,
-                receive: self.parse_amount(Receive, None)?,
+                amount_to_deliver: self.parse_amount(AmountToDeliver, None)?,
+                amount_to_receive: self.parse_amount(AmountToReceive, None)?,
                 expires_in,
                 counterparty_reference,
-                scope: if action == "swap" { TradeScope::Swap } else { self.default_scope() },
+                instructed_sides: if action == "swap" {
+                    InstructedSides::Swap
+                } else {
+                    self.default_instructed_sides()
+                },
             }));
         }
         Ok(LineOperation::Instruction(ParsedInstruction {
             action,
             party,
             counterparty: self.cell_text(Counterparty),
-            deliver: self.cell(Deliver).map(|_| self.parse_amount(Deliver, None)).transpose()?,
-            receive: self.cell(Receive).map(|_| self.parse_amount(Receive, None)).transpose()?,
+            amount_to_deliver: self
+                .cell(AmountToDeliver)
+                .map(|_| self.parse_amount(AmountToDeliver, None))
+                .transpose()?,
+            amount_to_receive: self
+                .cell(AmountToReceive)
+                .map(|_| self.parse_amount(AmountToReceive, None))
+                .transpose()?,
             expires_in,
             counterparty_reference,
-            terms: self.cell_text(Terms),
+            terms_id: self.cell_text(Terms),
         }))
     }
 
@@ -296,11 +312,15 @@ impl<'a> RowReader<'a> {
         Ok(LineOperation::Trade(ParsedTrade {
             party,
             counterparty: counterparty.text.to_owned(),
-            deliver,
-            receive,
+            amount_to_deliver: deliver,
+            amount_to_receive: receive,
             expires_in: self.cell_text(ExpiresIn),
             counterparty_reference: self.cell_text(CounterpartyReference),
-            scope: if self.layout.has_buyer_and_seller() { TradeScope::BothSides } else { self.default_scope() },
+            instructed_sides: if self.layout.has_buyer_and_seller() {
+                InstructedSides::BothSides
+            } else {
+                self.default_instructed_sides()
+            },
         }))
     }
 
@@ -330,7 +350,9 @@ impl<'a> RowReader<'a> {
             } else {
                 self.cell_text(payee)
             },
-            deliver: Some(self.parse_amount(number, Some(asset)).and_then(|amount| self.apply_charges(amount))?),
+            amount_to_deliver: Some(
+                self.parse_amount(number, Some(asset)).and_then(|amount| self.apply_charges(amount))?,
+            ),
             ..ParsedInstruction::default()
         }))
     }

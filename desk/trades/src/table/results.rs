@@ -25,9 +25,9 @@ impl TableLayout {
         let results = match outcome {
             Some(outcome) => Some([
                 outcome.queued_outcome.map_or(outcome.status.name(), |queued| queued.status.name()).to_owned(),
-                outcome.code.map(|code| code.to_string()).unwrap_or_default(),
+                outcome.error_code.map(|code| code.to_string()).unwrap_or_default(),
                 escape_formulas(&outcome.detail),
-                outcome.transaction.as_ref().map(|(id, _)| escape_formulas(id)).unwrap_or_default(),
+                outcome.transaction_id_and_time.as_ref().map(|(id, _)| escape_formulas(id)).unwrap_or_default(),
             ]),
             None if line == self.header_line => Some(RESULT_COLUMNS.map(str::to_owned)),
             None => None,
@@ -65,7 +65,7 @@ pub(super) fn result_columns(header: &[String]) -> Range<usize> {
 /// Formats a sheet's number so that it is unambiguous if the response file is resubmitted: `1.234` becomes `1.2340`.
 fn format_unambiguously(cell: &str, decimal_mark: char) -> String {
     let (digits, unit) = cell.split_at(cell.find(' ').unwrap_or(cell.len()));
-    let is_ambiguous = digits.contains('.') && number::normalise(digits, ',').is_some();
+    let is_ambiguous = digits.contains('.') && number::normalise_separators(digits, ',').is_some();
     format!("{}{}{unit}", digits.replace('.', &decimal_mark.to_string()), if is_ambiguous { "0" } else { "" })
 }
 

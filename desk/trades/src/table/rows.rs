@@ -49,7 +49,7 @@ impl TableRow {
 pub(crate) struct TableReader<R> {
     text: TextReader<R>,
     parser: Reader,
-    bytes: Vec<u8>,
+    row_buffer: Vec<u8>,
     cell_ends: Vec<usize>,
     /// The number of sheet rows read so far. `None` for CSV, where rows are identified by their line in the text.
     sheet_row_count: Option<u64>,
@@ -63,7 +63,7 @@ impl<R: Read> TableReader<R> {
         Self {
             text,
             parser,
-            bytes: vec![0; ROW_BYTES_MAX],
+            row_buffer: vec![0; ROW_BYTES_MAX],
             cell_ends: vec![0; CELLS_MAX],
             sheet_row_count: text_format.is_sheet().then_some(0),
             has_too_many_columns: false,
@@ -104,7 +104,7 @@ impl<R: Read> TableReader<R> {
                 return Err(UnreadableFile::at_line(line, "a quotation mark is never closed"));
             }
             let (result, read, written, cells_read) =
-                self.parser.read_record(input, &mut self.bytes[length..], &mut self.cell_ends[cells..]);
+                self.parser.read_record(input, &mut self.row_buffer[length..], &mut self.cell_ends[cells..]);
             self.text.consume(read);
             (length, cells) = (length + written, cells + cells_read);
             match result {
@@ -124,7 +124,7 @@ impl<R: Read> TableReader<R> {
             }
         }
         let mut start = 0;
-        let cell = |end: &usize| String::from_utf8_lossy(&self.bytes[std::mem::replace(&mut start, *end)..*end]);
+        let cell = |end: &usize| String::from_utf8_lossy(&self.row_buffer[std::mem::replace(&mut start, *end)..*end]);
         Ok(Some(self.cell_ends[..cells].iter().map(cell).map(String::from).collect()))
     }
 }

@@ -14,7 +14,7 @@ const CANCELLATION_WORDS: WordList =
 const UNCERTAIN_CANCELLATION_WORDS: WordList = WordList("*reject *pending *request *fail *not");
 /// Words that suggest that a row should not settle if they appear in an unmapped column. Words for holds and
 /// cancellations have separate lists.
-const SUSPICIOUS_WORDS: WordList = WordList(
+const DO_NOT_SETTLE_HINT_WORDS: WordList = WordList(
     "amend* correction corrected korrektur replace* modif* duplicate duplikat dup copy settled paid rejected failed draft \
      test suspended blocked stopped unconfirmed unapproved unmatched disputed expired inactive withdrawn busted rebook* \
      repo loan pledge fop free refund return returned bezahlt abgewickelt abgelehnt rejete liquidado rechazado \
@@ -93,25 +93,26 @@ pub(super) fn is_empty_placeholder(value: &str) -> bool {
 
 /// Parses a yes/no value. Returns `None` if it is neither.
 pub(super) fn parse_flag(value: &str) -> Option<bool> {
-    classify_word(&normalised_key(value), YES_WORDS, NO_WORDS).or(is_empty_placeholder(value).then_some(false))
+    parse_bool_from_word_lists(&normalised_key(value), YES_WORDS, NO_WORDS)
+        .or(is_empty_placeholder(value).then_some(false))
 }
 
 pub(super) fn is_buy(value: &str) -> Option<bool> {
-    classify_word(&normalised_key(value), BUY_WORDS, SELL_WORDS)
+    parse_bool_from_word_lists(&normalised_key(value), BUY_WORDS, SELL_WORDS)
 }
 
 /// Whether a value means that the row's party pays. Returns `None` if it means neither debit nor credit.
 pub(super) fn is_debit(value: &str) -> Option<bool> {
-    classify_word(&normalised_key(value), DEBIT_WORDS, CREDIT_WORDS)
+    parse_bool_from_word_lists(&normalised_key(value), DEBIT_WORDS, CREDIT_WORDS)
 }
 
 /// Returns whether a value in a debit/credit column means that the row's party pays. Accepts `P` (pay) and `R`
 /// (receive) in addition to the words that [`is_debit`] accepts.
 pub(super) fn is_debit_in_direction_column(value: &str) -> Option<bool> {
-    is_debit(value).or_else(|| classify_word(&normalised_key(value), WordList("p"), WordList("r")))
+    is_debit(value).or_else(|| parse_bool_from_word_lists(&normalised_key(value), WordList("p"), WordList("r")))
 }
 
-fn classify_word(key: &str, yes: WordList, no: WordList) -> Option<bool> {
+fn parse_bool_from_word_lists(key: &str, yes: WordList, no: WordList) -> Option<bool> {
     yes.matches(key).then_some(true).or_else(|| no.matches(key).then_some(false))
 }
 
@@ -119,8 +120,9 @@ fn classify_word(key: &str, yes: WordList, no: WordList) -> Option<bool> {
 /// checked as a remark.
 pub(super) fn may_block_settlement(value: &str) -> bool {
     let words = normalised_words(value);
-    let is_blocking_word =
-        |word: &String| HOLD_WORDS.matches(word) || CANCELLATION_WORDS.matches(word) || SUSPICIOUS_WORDS.matches(word);
+    let is_blocking_word = |word: &String| {
+        HOLD_WORDS.matches(word) || CANCELLATION_WORDS.matches(word) || DO_NOT_SETTLE_HINT_WORDS.matches(word)
+    };
     (words.len() <= 3 && words.iter().any(is_blocking_word)) || is_blocking_remark(value)
 }
 

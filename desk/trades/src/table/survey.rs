@@ -5,7 +5,7 @@ use super::columns::ColumnKind::{Amount, Price, Reference};
 use super::columns::{ColumnHeading, ValueInterpretation};
 use super::layout::TableLayout;
 use super::rows::TableRow;
-use crate::conventions::FileQuestion;
+use crate::conventions::AmbiguityQuestion;
 use crate::date::{self, CalendarDay};
 use crate::fault::{UnreadableFile, quoted};
 use crate::number::{is_digits, is_zero};
@@ -22,19 +22,19 @@ pub(super) struct RowChecker<'a> {
     merged_ranges: &'a [MergedCells],
     follows_title_or_blank_row: bool,
     /// Whether every data row so far has as many cells as the header. `None` before the first data row.
-    all_rows_complete: Option<bool>,
+    are_all_rows_full_width: Option<bool>,
     /// The line number of the most recent row, if that row looks truncated: it is the first row with too few cells, and
     /// it ends in a numeric column.
     truncated_line: Option<u64>,
     /// The first numeric reference with more than 15 digits, and its line. It is reported as rounded if all such
     /// references have only zeros after the 15th digit.
-    rounded_reference: Option<(String, u64)>,
+    rounded_reference_and_line: Option<(String, u64)>,
     has_unrounded_reference: bool,
     /// The length of the longest numeric reference with a leading zero.
     zero_padded_reference_length_max: usize,
     /// The shortest numeric reference without a leading zero, and its line.
-    shortest_reference: Option<(String, u64)>,
-    questions: Vec<FileQuestion>,
+    shortest_reference_and_line: Option<(String, u64)>,
+    questions: Vec<AmbiguityQuestion>,
 }
 
 impl<'a> RowChecker<'a> {
@@ -44,12 +44,12 @@ impl<'a> RowChecker<'a> {
             today,
             merged_ranges,
             follows_title_or_blank_row: false,
-            all_rows_complete: None,
+            are_all_rows_full_width: None,
             truncated_line: None,
-            rounded_reference: None,
+            rounded_reference_and_line: None,
             has_unrounded_reference: false,
             zero_padded_reference_length_max: 0,
-            shortest_reference: None,
+            shortest_reference_and_line: None,
             questions: Vec::new(),
         }
     }
@@ -69,8 +69,8 @@ impl<'a> RowChecker<'a> {
             let ends_with_number =
                 layout.mapped_columns.iter().any(|it| it.index + 1 == row.cells.len() && it.kind.has_numbers());
             self.truncated_line =
-                (self.all_rows_complete == Some(true) && !is_complete && ends_with_number).then_some(row.line);
-            self.all_rows_complete = Some(is_complete && self.all_rows_complete != Some(false));
+                (self.are_all_rows_full_width == Some(true) && !is_complete && ends_with_number).then_some(row.line);
+            self.are_all_rows_full_width = Some(is_complete && self.are_all_rows_full_width != Some(false));
             self.check_reference(row);
             self.check_sheet_row(row);
         }
@@ -101,8 +101,8 @@ impl<'a> RowChecker<'a> {
         Ok(())
     }
 
-    pub(super) fn finish(mut self) -> Vec<FileQuestion> {
-        let rounded_reference = self.rounded_reference.take().filter(|_| !self.has_unrounded_reference);
+    pub(super) fn finish(mut self) -> Vec<AmbiguityQuestion> {
+        let rounded_reference = self.rounded_reference_and_line.take().filter(|_| !self.has_unrounded_reference);
         if let Some(((reference, line), heading)) = rounded_reference.zip(self.layout.heading_by_kind.get(&Reference)) {
             self.add_reference_question(
                 line,
@@ -112,7 +112,7 @@ impl<'a> RowChecker<'a> {
             );
         }
         let short = self
-            .shortest_reference
+            .shortest_reference_and_line
             .take()
             .filter(|(reference, _)| reference.len() < self.zero_padded_reference_length_max);
         if let Some(((reference, line), heading)) = short.zip(self.layout.heading_by_kind.get(&Reference)) {
@@ -126,9 +126,12 @@ impl<'a> RowChecker<'a> {
         self.questions
     }
 
-    fn add_question(&mut self, question: Option<FileQuestion>) {
-        let is_new =
-            |new: &FileQuestion| self.questions.iter().all(|it| (it.option, &it.column) != (new.option, &new.column));
+    fn add_question(&mut self, question: Option<AmbiguityQuestion>) {
+        let is_new = |new: &AmbiguityQuestion| {
+            self.questions
+                .iter()
+                .all(|it| (it.resolving_option_name, &it.column) != (new.resolving_option_name, &new.column))
+        };
         let question = question.filter(is_new);
         self.questions.extend(question);
     }
@@ -161,13 +164,13 @@ impl<'a> RowChecker<'a> {
             self.add_reference_question(row.line, heading, reference, "has an apostrophe that a spreadsheet drops");
         } else if is_digits(reference) && reference.len() > SHEET_DIGITS_MAX && !reference.starts_with('0') {
             self.has_unrounded_reference |= !is_zero(&reference[SHEET_DIGITS_MAX..]);
-            self.rounded_reference.get_or_insert_with(|| (reference.to_owned(), row.line));
+            self.rounded_reference_and_line.get_or_insert_with(|| (reference.to_owned(), row.line));
         } else if is_digits(reference) && reference.starts_with('0') {
             self.zero_padded_reference_length_max = self.zero_padded_reference_length_max.max(reference.len());
         } else if is_digits(reference)
-            && self.shortest_reference.as_ref().is_none_or(|(it, _)| reference.len() < it.len())
+            && self.shortest_reference_and_line.as_ref().is_none_or(|(it, _)| reference.len() < it.len())
         {
-            self.shortest_reference = Some((reference.to_owned(), row.line));
+            self.shortest_reference_and_line = Some((reference.to_owned(), row.line));
         }
     }
 
@@ -207,14 +210,14 @@ impl<'a> RowChecker<'a> {
             quoted(reference)
         );
         let readings = [(
-            self.layout.mapping_entry(heading.index, "reference_as_written"),
+            self.layout.format_column_mapping(heading.index, "reference_as_written"),
             "the references are right".to_owned(),
         )];
         let (column, value) = (heading.name.clone(), reference.to_owned());
-        self.add_question(Some(FileQuestion {
+        self.add_question(Some(AmbiguityQuestion {
             column,
             value,
-            ..FileQuestion::with_description(line, "columns", subject, readings)
+            ..AmbiguityQuestion::with_description(line, "columns", subject, readings)
         }));
     }
 
@@ -223,14 +226,14 @@ impl<'a> RowChecker<'a> {
         let choice = |option_value: &str, meaning: &str| (option_value.to_owned(), meaning.to_owned());
         if row.is_hidden && layout.mapping.hidden_rows.is_none() {
             let readings = [choice("read", "settle hidden rows, too"), choice("skip", "leave them out")];
-            self.add_question(Some(FileQuestion::with_description(
+            self.add_question(Some(AmbiguityQuestion::with_description(
                 line,
                 "hidden_rows",
                 format!("row {line} is hidden or filtered out"),
                 readings,
             )));
         }
-        let has_amount = layout.value(row, Amount).is_some();
+        let has_amount = layout.cell_text(row, Amount).is_some();
         let affects_amount = |it: &&ColumnHeading| it.kind.has_numbers() && !(has_amount && it.kind == Price);
         for heading in layout.mapped_columns.iter().filter(affects_amount) {
             if let (Some(CellKind::Number { displayed_text: Some(shown), .. }), Some(stored)) =
@@ -241,7 +244,7 @@ impl<'a> RowChecker<'a> {
                     quoted(&heading.name)
                 );
                 let readings = [choice("stored", stored), choice("shown", shown)];
-                self.add_question(Some(FileQuestion::with_description(line, "number_cells", subject, readings)));
+                self.add_question(Some(AmbiguityQuestion::with_description(line, "number_cells", subject, readings)));
             }
         }
     }

@@ -3,14 +3,14 @@
 
 use super::columns::ColumnKind::{Amount, Currency, Party, Payer, Price, Quantity, SettlementDate};
 use super::columns::{ColumnHeading, ValueInterpretation};
-use super::later_dates::{date_phrases, is_settlement_period, phrases};
-use super::layout::{RecordKind, TableLayout};
+use super::later_dates::{date_phrases, is_settlement_period, word_ngrams};
+use super::layout::{TableContentKind, TableLayout};
 use super::rows::TableRow;
 use super::status::{is_blocking_remark, is_blocking_title};
 use super::totals::RunningTotals;
 use super::unmapped_columns::{COUNTERPARTY_WORDS, NON_SETTLEMENT_DATE_WORDS, OWNER_WORDS, SETTLEMENT_WORDS};
 use super::words::{WordList, normalised_key, normalised_words};
-use crate::conventions::{Conventions, FileQuestion};
+use crate::conventions::{AmbiguityQuestion, FileConventions};
 use crate::fault::quoted;
 use crate::mapping::FileMapping;
 use crate::{currency, date};
@@ -35,19 +35,19 @@ pub(super) struct TitleChecker<'a> {
     explicit_mapping: &'a FileMapping,
     /// The question for the user about a title that may forbid settlement, such as `Cancelled trades`. The question is
     /// asked only if a data row follows the title.
-    pending_do_not_settle_question: Option<FileQuestion>,
-    do_not_settle_question: Option<FileQuestion>,
+    pending_do_not_settle_question: Option<AmbiguityQuestion>,
+    do_not_settle_question: Option<AmbiguityQuestion>,
     /// The first future date found in a title, with the question to ask the user about it. Index 0 assumes day-first
     /// dates, and index 1 assumes month-first dates.
-    later_date_questions: [Option<(String, FileQuestion)>; 2],
-    settlement_period_question: Option<FileQuestion>,
-    other_party_question: Option<FileQuestion>,
-    unit_question: Option<FileQuestion>,
+    later_date_questions: [Option<(String, AmbiguityQuestion)>; 2],
+    settlement_period_question: Option<AmbiguityQuestion>,
+    other_party_question: Option<AmbiguityQuestion>,
+    unit_question: Option<AmbiguityQuestion>,
     /// The currency named in a title, and the question to raise if a data row has a different currency.
-    currency_question: Option<(String, FileQuestion)>,
+    currency_question: Option<(String, AmbiguityQuestion)>,
     title_indicating_thousands: Option<(u64, String)>,
     totals: RunningTotals,
-    wrong_total_question: Option<FileQuestion>,
+    wrong_total_question: Option<AmbiguityQuestion>,
     has_line_without_date: bool,
 }
 
@@ -70,7 +70,7 @@ impl<'a> TitleChecker<'a> {
         }
     }
 
-    pub(super) fn check_row(&mut self, row: &TableRow, is_data_row: bool, conventions: &Conventions) {
+    pub(super) fn check_row(&mut self, row: &TableRow, is_data_row: bool, conventions: &FileConventions) {
         let is_title = row.line < self.layout.header_line || row.values().nth(1).is_none();
         let is_label = |first: &str| {
             !is_data_row || first.contains(':') || OWNER_WORDS.occurs_in(first) || SETTLEMENT_WORDS.occurs_in(first)
@@ -110,9 +110,9 @@ impl<'a> TitleChecker<'a> {
         } else if is_data_row && !is_title {
             self.do_not_settle_question =
                 self.do_not_settle_question.take().or(self.pending_do_not_settle_question.take());
-            self.has_line_without_date |= layout.value(row, SettlementDate).is_none();
+            self.has_line_without_date |= layout.cell_text(row, SettlementDate).is_none();
             let is_other = |(code, _): &mut (String, _)| {
-                layout.value(row, Currency).is_some_and(|it| !currency::can_denote(it, code))
+                layout.cell_text(row, Currency).is_some_and(|it| !currency::can_refer_to_asset(it, code))
             };
             self.unit_question =
                 self.unit_question.take().or(self.currency_question.take_if(is_other).map(|(_, question)| question));
@@ -131,11 +131,11 @@ impl<'a> TitleChecker<'a> {
     /// unless the user selected a saved mapping by name.
     pub(super) fn finish(
         self,
-        conventions: &Conventions,
+        conventions: &FileConventions,
         is_matched_by_header: bool,
-    ) -> impl Iterator<Item = FileQuestion> {
+    ) -> impl Iterator<Item = AmbiguityQuestion> {
         let scale = self.thousands_scale_question(is_matched_by_header);
-        let is_later = |(text, _): &(String, FileQuestion)| {
+        let is_later = |(text, _): &(String, AmbiguityQuestion)| {
             conventions.possible_days(text).iter().any(|day| *day > conventions.today)
         };
         let later_date_question = self
@@ -153,7 +153,7 @@ impl<'a> TitleChecker<'a> {
             self.unit_question,
             self.wrong_total_question,
         ];
-        let titles = title_questions.into_iter().flatten().reduce(|first, next| FileQuestion {
+        let titles = title_questions.into_iter().flatten().reduce(|first, next| AmbiguityQuestion {
             description: Some(format!("{}; {}", first.summary(), next.summary())),
             ..first
         });
@@ -163,12 +163,20 @@ impl<'a> TitleChecker<'a> {
     /// Builds a question for the user about a title row, or returns `None` if the `titles=ignore` option is set. If
     /// `is_strong_hint` is true, a saved `titles=ignore` setting is not enough, because it was chosen for another
     /// file's titles.
-    fn title_question(&self, line: u64, title: &str, reason: &str, is_strong_hint: bool) -> Option<FileQuestion> {
-        let is_ignored =
-            if is_strong_hint { self.explicit_mapping.ignores_titles } else { self.layout.mapping.ignores_titles };
+    fn title_question(&self, line: u64, title: &str, reason: &str, is_strong_hint: bool) -> Option<AmbiguityQuestion> {
+        let is_ignored = if is_strong_hint {
+            self.explicit_mapping.ignores_title_rows
+        } else {
+            self.layout.mapping.ignores_title_rows
+        };
         let readings = [("ignore".to_owned(), "settle them anyway".to_owned())];
         (!is_ignored).then(|| {
-            FileQuestion::with_description(line, "titles", format!("line {line}: {} {reason}", quoted(title)), readings)
+            AmbiguityQuestion::with_description(
+                line,
+                "titles",
+                format!("line {line}: {} {reason}", quoted(title)),
+                readings,
+            )
         })
     }
 
@@ -179,7 +187,7 @@ impl<'a> TitleChecker<'a> {
             self.pending_do_not_settle_question = self.title_question(line, title, reason, is_strong_hint);
         }
         if self.pending_do_not_settle_question.is_none()
-            && self.layout.record_kind() == RecordKind::Payments
+            && self.layout.content_kind() == TableContentKind::Payments
             && INCOMING_PAYMENT_WORDS.occurs_in(title)
         {
             self.pending_do_not_settle_question =
@@ -192,8 +200,8 @@ impl<'a> TitleChecker<'a> {
             self.title_indicating_thousands = Some((line, title.to_owned()));
         }
         let (layout, words) = (self.layout, normalised_words(title));
-        let is_code = |word: &str| currency::is_well_known(&word.to_uppercase());
-        let has_currency = title.contains(currency::is_sign) || words.iter().any(|word| is_code(word));
+        let is_code = |word: &str| currency::is_well_known_currency(&word.to_uppercase());
+        let has_currency = title.contains(currency::is_currency_sign) || words.iter().any(|word| is_code(word));
         // Detect a currency with a multiplier, such as `EUR m`, `kEUR` or `k€`.
         let is_multiple = |word: &String| {
             let code = word.strip_prefix(['k', 'm']).or(word.strip_suffix(['k', 'm']));
@@ -216,7 +224,7 @@ impl<'a> TitleChecker<'a> {
                 .columns_of_kind(Price)
                 .next()
                 .filter(|_| mentions_price)
-                .map(|it| layout.mapping_entry(it.index, "price_in_percent"));
+                .map(|it| layout.format_column_mapping(it.index, "price_in_percent"));
             let suggestion =
                 suggestion.map(|suggestion| format!(", or answer columns={suggestion} or similar")).unwrap_or_default();
             let reason = format!("may change what the numbers mean: state them in whole units{suggestion}");
@@ -231,7 +239,7 @@ impl<'a> TitleChecker<'a> {
         }
     }
 
-    fn check_dates(&mut self, line: u64, title: &str, conventions: &Conventions) {
+    fn check_dates(&mut self, line: u64, title: &str, conventions: &FileConventions) {
         let (today, is_strong_hint) = (conventions.today, SETTLEMENT_WORDS.occurs_in(title));
         if (title.contains('%') || NON_SETTLEMENT_DATE_WORDS.occurs_in(title)) && !is_strong_hint {
             return;
@@ -254,7 +262,7 @@ impl<'a> TitleChecker<'a> {
         }
     }
 
-    fn check_parties(&mut self, line: u64, title: &str, conventions: &Conventions) {
+    fn check_parties(&mut self, line: u64, title: &str, conventions: &FileConventions) {
         let layout = self.layout;
         let Some((names, owner)) = layout.name_resolver.as_ref().zip(conventions.sole_candidate_party()) else {
             return;
@@ -269,21 +277,25 @@ impl<'a> TitleChecker<'a> {
         let owner_id = names.resolve_party(owner);
         let is_other = |name: &String| names.resolve_party(name).is_some_and(|party| Some(party) != owner_id);
         let words = title.split(|it: char| !it.is_alphanumeric()).filter(|it| !it.is_empty()).map(str::to_owned);
-        if let Some(name) = phrases(title, NAME_WORDS_MAX).into_iter().chain(words).find(is_other) {
+        if let Some(name) = word_ngrams(title, NAME_WORDS_MAX).into_iter().chain(words).find(is_other) {
             let reason = format!("may mean that the rows belong to {}: add a party column", quoted(&name));
             self.other_party_question = self.title_question(line, title, &reason, is_strong_hint);
         }
     }
 
-    fn thousands_scale_question(&self, is_matched_by_header: bool) -> Option<FileQuestion> {
+    fn thousands_scale_question(&self, is_matched_by_header: bool) -> Option<AmbiguityQuestion> {
         let layout = self.layout;
         let mut headings = [Amount, Quantity].into_iter().filter_map(|column| layout.heading_by_kind.get(&column));
         let is_explicit = |it: &ColumnHeading| {
-            self.explicit_mapping.columns.keys().any(|name| normalised_key(name) == layout.column_keys[it.index])
+            self.explicit_mapping
+                .meaning_by_heading
+                .keys()
+                .any(|name| normalised_key(name) == layout.column_mapping_keys[it.index])
         };
         let (heading, line, reason) = match &self.title_indicating_thousands {
             Some((line, title)) => {
-                let heading = headings.next().filter(|it| it.rank > 0 && !self.explicit_mapping.ignores_titles)?;
+                let heading =
+                    headings.next().filter(|it| it.precedence_rank > 0 && !self.explicit_mapping.ignores_title_rows)?;
                 (heading, *line, format!("{} may change the numbers", quoted(title)))
             }
             None => {
@@ -305,15 +317,15 @@ impl<'a> TitleChecker<'a> {
         };
         let name = heading.kind.name();
         let unscaled_meaning =
-            if heading.interpretation == ValueInterpretation::Thousands { name } else { heading.meaning() };
+            if heading.interpretation == ValueInterpretation::Thousands { name } else { heading.meaning_name() };
         let thousands = format!("{name}_in_thousands");
         let mut readings = [(unscaled_meaning, "they are as written"), (&thousands, "they are in thousands")]
-            .map(|(meaning, words)| (layout.mapping_entry(heading.index, meaning), words.to_owned()));
+            .map(|(meaning, words)| (layout.format_column_mapping(heading.index, meaning), words.to_owned()));
         readings.rotate_left(usize::from(self.title_indicating_thousands.is_some()));
         let subject = format!("line {line}: {reason} in column {}", quoted(&heading.name));
-        Some(FileQuestion {
+        Some(AmbiguityQuestion {
             column: heading.name.clone(),
-            ..FileQuestion::with_description(line, "columns", subject, readings)
+            ..AmbiguityQuestion::with_description(line, "columns", subject, readings)
         })
     }
 }

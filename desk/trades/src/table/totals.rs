@@ -2,7 +2,7 @@
 //! rows may be missing.
 
 use super::columns::ColumnKind::{Amount, Currency};
-use super::layout::{RecordKind, TableLayout};
+use super::layout::{TableContentKind, TableLayout};
 use super::rows::TableRow;
 use crate::decimal::Decimal;
 use crate::number;
@@ -36,12 +36,12 @@ impl RunningTotals {
         is_data_row: bool,
     ) -> bool {
         let amount = layout
-            .value(row, Amount)
-            .filter(|_| !self.has_mixed_currencies && layout.record_kind() == RecordKind::Payments);
+            .cell_text(row, Amount)
+            .filter(|_| !self.has_mixed_currencies && layout.content_kind() == TableContentKind::Payments);
         let Some((digits, unit)) = amount.map(number::split_unit) else { return false };
-        let amount = ['.', ','].map(|mark| Decimal::parse(&number::normalise(digits, mark)?));
+        let amount = ['.', ','].map(|mark| Decimal::parse(&number::normalise_separators(digits, mark)?));
         if is_data_row {
-            let currency = layout.value(row, Currency).or(unit).unwrap_or_default();
+            let currency = layout.cell_text(row, Currency).or(unit).unwrap_or_default();
             self.has_mixed_currencies = self.currency.get_or_insert_with(|| currency.to_owned()) != currency;
             for sums in [&mut self.grand_total, &mut self.subtotal] {
                 *sums = [0, 1].map(|mark| sums[mark]?.plus(amount[mark]?));

@@ -21,7 +21,7 @@ impl RowReader<'_> {
         unit: &'u str,
         stated: Option<&str>,
     ) -> Result<Option<&'u str>, LineFault> {
-        if stated.is_some_and(|asset| currency::can_denote(unit, asset)) {
+        if stated.is_some_and(|asset| currency::can_refer_to_asset(unit, asset)) {
             // The unit agrees with the row's asset. Return it anyway, because it may add an issuer or indicate
             // hundredths. A local currency name is dropped.
             return Ok(Some(unit).filter(|_| currency::codes_for_local_name(unit).is_empty()));
@@ -36,7 +36,7 @@ impl RowReader<'_> {
             _ if matches!(unit, "p" | "pence") => Ok(Some("GBp")),
             _ if is_among(CENT_UNITS) && heading.interpretation == ValueInterpretation::Hundredths => Ok(None),
             _ if is_among(CENT_UNITS) => Err(self.hundredths_fault(heading, value, unit)),
-            _ if is_among(QUANTITY_UNITS) && symbol.is_some_and(|it| !currency::is_well_known(it)) => Ok(None),
+            _ if is_among(QUANTITY_UNITS) && symbol.is_some_and(|it| !currency::is_well_known_currency(it)) => Ok(None),
             // Return an unknown unit in a text cell as the asset name, because it may be a mistyped symbol.
             _ if !self.row.is_number(heading.index) => Ok(Some(unit)),
             [code] if word.len() > 1 || stated.is_some() => Ok(Some(code)),
@@ -65,7 +65,7 @@ impl RowReader<'_> {
     }
 
     pub(super) fn hundredths_fault(&self, heading: &ColumnHeading, value: LocatedValue<'_>, unit: &str) -> LineFault {
-        let suggestion = self.layout.mapping_entry(heading.index, "price_in_hundredths");
+        let suggestion = self.layout.format_column_mapping(heading.index, "price_in_hundredths");
         let suggestion = if heading.kind == super::columns::ColumnKind::Price {
             format!(", or answer columns={suggestion}")
         } else {

@@ -203,7 +203,7 @@ impl UnmappedColumn {
     }
 
     /// Returns a sort key for suggesting `meaning` for this column. More likely suggestions sort first.
-    pub(super) fn rank_for_meaning(&self, name: &str, meaning: &str) -> (bool, bool) {
+    pub(super) fn mapping_suggestion_sort_key(&self, name: &str, meaning: &str) -> (bool, bool) {
         let meanings = [
             (ColumnTopic::Price, "price*"),
             (ColumnTopic::Scale, "price*"),

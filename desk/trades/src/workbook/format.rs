@@ -20,18 +20,18 @@ pub(super) struct NumberFormat(Vec<FormatSection>);
 pub(super) struct FormatSection {
     /// The condition under which this section of the number format applies, such as `[>=100]`, as
     /// `(accepted orderings, value to compare with)`.
-    condition: Option<(Vec<Ordering>, f64)>,
+    comparison_condition: Option<(Vec<Ordering>, f64)>,
     pub(super) is_date: bool,
     is_for_text: bool,
     pub(super) is_percentage: bool,
     /// The number of decimal places displayed, or `None` to display all of them.
     pub(super) decimals: Option<u32>,
     /// How many times the displayed value is divided by 1,000: once for each comma after the digits.
-    pub(super) thousands_scale: u32,
+    pub(super) scaling_comma_count: u32,
     /// The ISO currency code implied by the locale in the format code, such as `USD` for `[$$-409]`.
     pub(super) local_currency: Option<&'static str>,
     /// The placeholders for integer digits (`None`) and the literal characters around and between them.
-    pattern: Vec<Option<char>>,
+    literals_and_placeholders: Vec<Option<char>>,
     /// The minimum number of integer digits displayed.
     integer_digits_min: usize,
     has_thousands_separator: bool,
@@ -42,7 +42,7 @@ pub(super) struct FormatSection {
 
 /// The unit that a format section displays next to the digits.
 #[derive(Debug)]
-pub(super) struct FormatUnit {
+pub(super) struct DisplayedUnit {
     /// The unit's text, such as `EUR` or `%`. Empty if the format has no unit.
     pub(super) name: String,
     /// Whether dashes stand for zero decimals, as in `300.--`.
@@ -87,38 +87,47 @@ impl NumberFormat {
     /// Returns the section of the format that applies to `value`. Unless they have explicit conditions, the sections
     /// apply to positive, negative and zero values, in that order.
     pub(super) fn section_for_value(&self, value: f64) -> &FormatSection {
-        let applies = |(index, section): &(usize, &FormatSection)| match (&section.condition, index, self.0.len()) {
-            (Some((results, bound)), ..) => value.partial_cmp(bound).is_some_and(|it| results.contains(&it)),
-            (None, 0, 2) => value >= 0.0,
-            (None, 0, 3..) => value > 0.0,
-            (None, 1, 3..) => value < 0.0,
-            (None, ..) => true,
-        };
+        let applies =
+            |(index, section): &(usize, &FormatSection)| match (&section.comparison_condition, index, self.0.len()) {
+                (Some((results, bound)), ..) => value.partial_cmp(bound).is_some_and(|it| results.contains(&it)),
+                (None, 0, 2) => value >= 0.0,
+                (None, 0, 3..) => value > 0.0,
+                (None, 1, 3..) => value < 0.0,
+                (None, ..) => true,
+            };
         self.0.iter().enumerate().find(applies).map_or(&self.0[0], |(_, section)| section)
     }
 
     /// Returns `text` as the format displays it, or `None` if the format adds nothing.
     pub(super) fn format_text(&self, text: &str) -> Option<String> {
         let section = self.0.last().filter(|it| it.is_for_text && !text.is_empty())?;
-        section.pattern.iter().flatten().any(|it| !it.is_whitespace()).then(|| section.fill_placeholders(text))
+        section
+            .literals_and_placeholders
+            .iter()
+            .flatten()
+            .any(|it| !it.is_whitespace())
+            .then(|| section.fill_placeholders(text))
     }
 
     /// Whether this format produces all the letters and currency signs in `displayed`.
     pub(super) fn matches_displayed_text(&self, value: f64, displayed: &str) -> bool {
         let section = self.section_for_value(value);
-        let mut signs = displayed.chars().filter(|it| it.is_alphabetic() || currency::is_sign(*it));
-        signs.all(|sign| section.pattern.contains(&Some(sign)) || (sign == 'E' && section.decimals.is_none()))
+        let mut signs = displayed.chars().filter(|it| it.is_alphabetic() || currency::is_currency_sign(*it));
+        signs.all(|sign| {
+            section.literals_and_placeholders.contains(&Some(sign)) || (sign == 'E' && section.decimals.is_none())
+        })
     }
 }
 
 impl FormatSection {
     /// Returns the unit that this format section displays. Returns `None` if the section's literal text is not a single
     /// unit, or changes the meaning of the digits.
-    pub(super) fn unit(&self) -> Option<FormatUnit> {
-        let first_placeholder = self.pattern.iter().position(Option::is_none)?;
-        let last_placeholder = self.pattern.iter().rposition(Option::is_none)?;
-        let [before, after] = [&self.pattern[..first_placeholder], &self.pattern[last_placeholder..]]
-            .map(|text| text.iter().flatten().filter(|it| !is_bidi_control(**it)).collect::<String>());
+    pub(super) fn unit(&self) -> Option<DisplayedUnit> {
+        let first_placeholder = self.literals_and_placeholders.iter().position(Option::is_none)?;
+        let last_placeholder = self.literals_and_placeholders.iter().rposition(Option::is_none)?;
+        let [before, after] =
+            [&self.literals_and_placeholders[..first_placeholder], &self.literals_and_placeholders[last_placeholder..]]
+                .map(|text| text.iter().flatten().filter(|it| !is_bidi_control(**it)).collect::<String>());
         let after_mark = after
             .strip_prefix(['.', ',', '/', ':', '٫'])
             .or((self.has_decimal_point && self.decimals == Some(0)).then_some(&after));
@@ -132,15 +141,15 @@ impl FormatSection {
         let name = match words.filter(|word| !word.is_empty()).collect::<Vec<_>>()[..] {
             [] => String::new(),
             [word] => is_unit(word).then(|| word.to_owned())?,
-            [sign, code] if is_unit(code) && currency::can_denote(sign, code) => code.to_owned(),
-            [code, sign] if is_unit(code) && currency::can_denote(sign, code) => code.to_owned(),
+            [sign, code] if is_unit(code) && currency::can_refer_to_asset(sign, code) => code.to_owned(),
+            [code, sign] if is_unit(code) && currency::can_refer_to_asset(sign, code) => code.to_owned(),
             [country, sign] if currency::is_currency(&format!("{country}{sign}")) => format!("{country}{sign}"),
             // Take all the text after the number as `SYMBOL@ISSUER`, because the issuer's name may contain spaces.
             [asset, ..] if asset.contains('@') && before.trim().is_empty() => after.trim().to_owned(),
             _ => return None,
         };
-        self.has_only_group_separators(&self.pattern[first_placeholder..=last_placeholder])
-            .then_some(FormatUnit { name, has_dashes_for_decimals: after_dashes.is_some() })
+        self.has_only_group_separators(&self.literals_and_placeholders[first_placeholder..=last_placeholder])
+            .then_some(DisplayedUnit { name, has_dashes_for_decimals: after_dashes.is_some() })
     }
 
     /// Formats a number for use as an identifier. Returns `None` if the result would depend on the locale.
@@ -149,20 +158,29 @@ impl FormatSection {
             || self.is_percentage
             || self.has_exponent_or_fraction
             || (self.has_thousands_separator && digits.len() > 3);
-        (!depends_on_locale)
-            .then(|| if self.pattern.contains(&None) { self.fill_placeholders(digits) } else { digits.to_owned() })
+        (!depends_on_locale).then(|| {
+            if self.literals_and_placeholders.contains(&None) {
+                self.fill_placeholders(digits)
+            } else {
+                digits.to_owned()
+            }
+        })
     }
 
     /// Returns the text that the section displays instead of the number, such as `cancelled`.
-    pub(super) fn replacement_text(&self) -> Option<String> {
-        self.pattern.iter().copied().collect::<Option<String>>().filter(|text| text.contains(char::is_alphabetic))
+    pub(super) fn text_replacing_number(&self) -> Option<String> {
+        self.literals_and_placeholders
+            .iter()
+            .copied()
+            .collect::<Option<String>>()
+            .filter(|text| text.contains(char::is_alphabetic))
     }
 
     /// Fills the digit placeholders from the right. The leftmost placeholder takes all remaining digits.
     pub(super) fn fill_placeholders(&self, digits: &str) -> String {
         let mut digits: Vec<char> = format!("{digits:0>width$}", width = self.integer_digits_min).chars().collect();
-        let (first, mut reversed) = (self.pattern.iter().position(Option::is_none), Vec::new());
-        for (index, part) in self.pattern.iter().enumerate().rev() {
+        let (first, mut reversed) = (self.literals_and_placeholders.iter().position(Option::is_none), Vec::new());
+        for (index, part) in self.literals_and_placeholders.iter().enumerate().rev() {
             match part {
                 Some(character) => reversed.push(*character),
                 None if Some(index) == first => reversed.extend(digits.drain(..).rev()),
@@ -193,43 +211,44 @@ impl FormatSection {
     /// Whether the digit placeholders are valid in a date format, which uses them only for fractions of a second.
     fn has_only_date_placeholders(&self) -> bool {
         self.integer_digits_min == 0
-            && self.pattern.iter().filter(|it| it.is_none()).count() <= usize::from(self.has_decimal_point)
+            && self.literals_and_placeholders.iter().filter(|it| it.is_none()).count()
+                <= usize::from(self.has_decimal_point)
     }
 
     /// Parses the first token of a format code into this section, and returns the remaining code.
     fn parse_token<'a>(&mut self, code: &'a str) -> &'a str {
         const PLACEHOLDERS: [char; 3] = ['0', '#', '?'];
         if let Some((_, rest)) = code.split_at_checked(7).filter(|(word, _)| word.eq_ignore_ascii_case("General")) {
-            self.pattern.push(None);
+            self.literals_and_placeholders.push(None);
             return rest;
         }
         let mut characters = code.chars();
         let (Some(first), rest) = (characters.next(), characters.as_str()) else { return code };
-        let follows_digit = self.pattern.last() == Some(&None);
+        let follows_digit = self.literals_and_placeholders.last() == Some(&None);
         match first {
-            '"' => self.pattern.extend(characters.by_ref().take_while(|it| *it != '"').map(Some)),
+            '"' => self.literals_and_placeholders.extend(characters.by_ref().take_while(|it| *it != '"').map(Some)),
             // Skip the backslash that LibreOffice puts before the Arabic decimal mark, so that the mark is not read as
             // a literal.
             '\\' if rest.starts_with('٫') => {}
-            '\\' => self.pattern.extend(characters.next().map(Some)),
+            '\\' => self.literals_and_placeholders.extend(characters.next().map(Some)),
             '_' | '*' => drop(characters.next()),
             '[' => self.parse_bracket(&characters.by_ref().take_while(|it| *it != ']').collect::<String>()),
             '0' | '#' | '?' if self.has_decimal_point => self.decimals = self.decimals.map(|decimals| decimals + 1),
             '0' | '#' | '?' => {
                 self.integer_digits_min += usize::from(first == '0');
-                (self.decimals, self.thousands_scale) = (Some(0), 0);
-                self.pattern.push(None);
+                (self.decimals, self.scaling_comma_count) = (Some(0), 0);
+                self.literals_and_placeholders.push(None);
             }
             '@' => {
                 self.is_for_text = true;
-                self.pattern.push(None);
+                self.literals_and_placeholders.push(None);
             }
             '.' | '٫' if !self.has_decimal_point && (follows_digit || rest.starts_with(PLACEHOLDERS)) => {
-                self.pattern.extend((!follows_digit).then_some(None));
+                self.literals_and_placeholders.extend((!follows_digit).then_some(None));
                 (self.has_decimal_point, self.decimals) = (true, Some(0));
             }
             ',' if follows_digit => {
-                (self.thousands_scale, self.has_thousands_separator) = (self.thousands_scale + 1, true)
+                (self.scaling_comma_count, self.has_thousands_separator) = (self.scaling_comma_count + 1, true)
             }
             'E' | 'e' | '/' if follows_digit && rest.trim_start_matches(['+', '-']).starts_with(is_placeholder) => {
                 (self.decimals, self.has_exponent_or_fraction) = (None, true);
@@ -238,7 +257,7 @@ impl FormatSection {
             other => {
                 self.is_percentage |= other == '%';
                 self.is_date |= "dmyhs".contains(other.to_ascii_lowercase());
-                self.pattern.push(Some(other));
+                self.literals_and_placeholders.push(Some(other));
             }
         }
         characters.as_str()
@@ -250,15 +269,16 @@ impl FormatSection {
         let bound = inner.trim_start_matches(['<', '>', '=']);
         if let Some(currency) = inner.strip_prefix('$') {
             let (sign, locale) = currency.split_once('-').unwrap_or((currency, ""));
-            self.pattern.extend(sign.chars().map(Some));
+            self.literals_and_placeholders.extend(sign.chars().map(Some));
             self.local_currency =
                 currency::code_for_locale(locale).filter(|_| !sign.is_empty()).or(self.local_currency);
         } else if bound.len() < inner.len() {
             let results = [('<', Ordering::Less), ('=', Ordering::Equal), ('>', Ordering::Greater)];
             let results = results.into_iter().filter(|(sign, _)| inner.contains(*sign)).map(|(_, result)| result);
-            self.condition = bound.trim().parse().ok().map(|bound| (results.collect(), bound));
+            self.comparison_condition = bound.trim().parse().ok().map(|bound| (results.collect(), bound));
             // Keep an unparsable condition as literal text, so that the format is later reported as not understood.
-            self.pattern.extend(inner.chars().filter(|_| self.condition.is_none()).map(Some));
+            self.literals_and_placeholders
+                .extend(inner.chars().filter(|_| self.comparison_condition.is_none()).map(Some));
         } else {
             self.is_date |= inner.chars().all(|letter| "hms".contains(letter.to_ascii_lowercase()));
         }
@@ -274,5 +294,5 @@ const fn is_bidi_control(character: char) -> bool {
 }
 
 fn is_unit(word: &str) -> bool {
-    word.starts_with(|first: char| first.is_alphabetic() || currency::is_sign(first) || first == '%')
+    word.starts_with(|first: char| first.is_alphabetic() || currency::is_currency_sign(first) || first == '%')
 }

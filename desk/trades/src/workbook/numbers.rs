@@ -9,7 +9,7 @@ use crate::decimal::Decimal;
 
 /// The magnitude from which a cell's value may have lost precision, because spreadsheets store only 15 significant
 /// digits.
-const EXACT_VALUE_MAX: f64 = 1e15;
+const PRECISION_LOSS_THRESHOLD: f64 = 1e15;
 const SECONDS_PER_DAY: u64 = 86_400;
 
 /// The epoch of a workbook's date serial numbers.
@@ -28,10 +28,10 @@ pub(super) fn number_cell(value: f64, format: &NumberFormat, system: DateSystem,
         return date_text(value, system).map_or_else(|| SheetCell::text("#NO DATE!"), |it| SheetCell::date(&it));
     }
     let Some(stored) = exact_decimal(value, section.is_percentage) else { return scientific_cell(value) };
-    let scaled_value = stored.times_power_of_ten(-3 * i64::from(section.thousands_scale));
+    let scaled_value = stored.times_power_of_ten(-3 * i64::from(section.scaling_comma_count));
     let displayed_value =
         section.decimals.map_or(scaled_value, |decimals| scaled_value?.rounded(decimals)).unwrap_or(Decimal::ZERO);
-    let label = format.section_for_value(value).replacement_text().or_else(|| {
+    let label = format.section_for_value(value).text_replacing_number().or_else(|| {
         section.format_as_identifier(&stored.to_string()).filter(|_| displayed_value == stored && value >= 0.0)
     });
 
@@ -64,7 +64,7 @@ pub(super) fn number_cell(value: f64, format: &NumberFormat, system: DateSystem,
 
 /// Recovers the intended absolute decimal value, discarding floating-point error beyond the 15th digit.
 pub(super) fn exact_decimal(value: f64, is_percentage: bool) -> Option<Decimal> {
-    let value = Some(value.abs()).filter(|value| *value < EXACT_VALUE_MAX)?;
+    let value = Some(value.abs()).filter(|value| *value < PRECISION_LOSS_THRESHOLD)?;
     let with_digits = |digits: usize| format!("{value:.*e}", digits - 1).parse::<f64>().ok();
     // Discard the digits after the 15th as floating-point error, but only if rounding to 13 and to 15 digits gives the
     // same value.

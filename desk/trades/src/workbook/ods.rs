@@ -36,16 +36,16 @@ pub(super) fn unpack<R: Read + Seek>(
 struct OdsContentParser {
     styles: OdsStyles,
     /// The default cell style of each range of columns, keyed by the exclusive end of the range.
-    column_styles: BTreeMap<u64, Option<String>>,
+    style_by_column_range_end: BTreeMap<u64, Option<String>>,
     row_style: Option<String>,
     current_style_name: String,
     hidden_sheet_styles: BTreeSet<String>,
     /// The nesting depth of comments and drawings, whose text is not cell content.
     annotation_depth: usize,
-    row: u64,
+    row_index: u64,
     row_repeat_count: u64,
     is_row_hidden: bool,
-    column: u64,
+    column_index: u64,
     cell: Option<OdsCell>,
 }
 
@@ -81,36 +81,39 @@ impl OdsContentParser {
             Open(b"table", it) => {
                 let is_hidden = it.get("style-name").is_some_and(|style| self.hidden_sheet_styles.contains(&style));
                 writer.begin_sheet(&it.get("name").unwrap_or_default(), is_hidden)?;
-                (self.row, self.column_styles) = (0, BTreeMap::new());
+                (self.row_index, self.style_by_column_range_end) = (0, BTreeMap::new());
             }
             Open(b"table-column", it) => {
-                let start = self.column_styles.last_key_value().map_or(0, |(end, _)| *end);
+                let start = self.style_by_column_range_end.last_key_value().map_or(0, |(end, _)| *end);
                 if start < COLUMNS_MAX {
-                    self.column_styles.insert(
+                    self.style_by_column_range_end.insert(
                         start + repeat_count(&it, "number-columns-repeated")?,
                         style_name(&it, "default-cell-style-name"),
                     );
                 }
             }
             Open(b"table-row", it) => {
-                (self.row_repeat_count, self.column) = (repeat_count(&it, "number-rows-repeated")?, 0);
+                (self.row_repeat_count, self.column_index) = (repeat_count(&it, "number-rows-repeated")?, 0);
                 self.row_style = style_name(&it, "default-cell-style-name");
                 self.is_row_hidden = it.get("visibility").is_some_and(|visibility| visibility != "visible");
             }
             Close(b"table-row") => {
-                self.row += self.row_repeat_count;
-                writer.write_pending_row(self.row - self.row_repeat_count..self.row, self.is_row_hidden)?;
+                self.row_index += self.row_repeat_count;
+                writer.write_pending_row(self.row_index - self.row_repeat_count..self.row_index, self.is_row_hidden)?;
             }
             Open(b"table-cell" | b"covered-table-cell", it) => {
-                writer.add_merged_range(self.row..self.row + repeat_count(&it, "number-rows-spanned")?, self.column);
+                writer.add_merged_range(
+                    self.row_index..self.row_index + repeat_count(&it, "number-rows-spanned")?,
+                    self.column_index,
+                );
                 self.cell = Some(OdsCell::new(&it)?);
             }
             Close(b"table-cell" | b"covered-table-cell") => {
                 let cell = self.cell.take().ok_or_else(|| corruption_error("a cell is inside another one"))?;
-                let columns = self.column..self.column + cell.column_repeat_count;
-                self.column = columns.end;
+                let columns = self.column_index..self.column_index + cell.column_repeat_count;
+                self.column_index = columns.end;
                 for column in columns {
-                    let column_style = || self.column_styles.range(column + 1..).next()?.1.as_deref();
+                    let column_style = || self.style_by_column_range_end.range(column + 1..).next()?.1.as_deref();
                     let style = cell.style.as_deref().or(self.row_style.as_deref()).or_else(column_style);
                     let cell = cell.finish(style.and_then(|style| self.styles.number_format(style)))?;
                     if cell.text.is_empty() {

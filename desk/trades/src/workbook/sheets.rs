@@ -23,7 +23,7 @@ pub(super) const COLUMNS_MAX: u64 = 1_024;
 pub(super) const ROW_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of merged cell ranges to record, as `(per column, per sheet)`. Further ranges can be ignored,
 /// because a sheet is refused if even one merged range is in its data rows.
-const MERGED_RANGES_MAX: (usize, usize) = (32, 1_024);
+const MERGED_RANGES_PER_COLUMN_AND_SHEET_MAX: (usize, usize) = (32, 1_024);
 /// The placeholder text for a formula that has no saved result. The text resembles a spreadsheet error, so it is never
 /// parsed as a value.
 pub(super) const MISSING_FORMULA_VALUE: &str = "#FORMULA WITHOUT A SAVED VALUE!";
@@ -198,8 +198,8 @@ impl<'a> SheetWriter<'a> {
     pub(super) fn add_merged_range(&mut self, rows: Range<u64>, column: u64) {
         let Some(ranges) = self.sheets.last_mut().map(|sheet| &mut sheet.merged_ranges) else { return };
         let has_room = || {
-            ranges.len() < MERGED_RANGES_MAX.1
-                && ranges.iter().filter(|it| it.column == column).count() < MERGED_RANGES_MAX.0
+            ranges.len() < MERGED_RANGES_PER_COLUMN_AND_SHEET_MAX.1
+                && ranges.iter().filter(|it| it.column == column).count() < MERGED_RANGES_PER_COLUMN_AND_SHEET_MAX.0
         };
         if rows.end > rows.start + 1 && has_room() {
             ranges.push(MergedCells { rows, column });

@@ -22,13 +22,13 @@ pub(super) struct CellStyles {
 impl CellStyles {
     pub(super) fn add_format(&mut self, id: u32, code: &str) -> Result<(), UnreadableFile> {
         self.formats.insert(id, NumberFormat::parse(code));
-        check_style_count(self.format_ids_by_style.len(), self.formats.len())
+        check_style_and_format_counts(self.format_ids_by_style.len(), self.formats.len())
     }
 
-    pub(super) fn add_style(&mut self, format: u32) -> Result<(), UnreadableFile> {
-        self.formats.entry(format).or_insert_with(|| NumberFormat::built_in(format));
-        self.format_ids_by_style.push(format);
-        check_style_count(self.format_ids_by_style.len(), self.formats.len())
+    pub(super) fn add_style(&mut self, format_id: u32) -> Result<(), UnreadableFile> {
+        self.formats.entry(format_id).or_insert_with(|| NumberFormat::built_in(format_id));
+        self.format_ids_by_style.push(format_id);
+        check_style_and_format_counts(self.format_ids_by_style.len(), self.formats.len())
     }
 
     pub(super) fn numeric_cell(
@@ -54,6 +54,6 @@ impl CellStyles {
     }
 }
 
-pub(super) fn check_style_count(styles: usize, formats: usize) -> Result<(), UnreadableFile> {
+pub(super) fn check_style_and_format_counts(styles: usize, formats: usize) -> Result<(), UnreadableFile> {
     if styles > STYLES_MAX || formats > FORMATS_MAX { Err(too_large_error("it has too many styles")) } else { Ok(()) }
 }

@@ -20,7 +20,7 @@ const BIFF8_VERSION: u16 = 0x0600;
 const EMPTY_STRING_TOKEN: [u8; 2] = [0x17, 0];
 
 const FORMULA_RECORD: u16 = 0x0006;
-const END_RECORD: u16 = 0x000A;
+const SUBSTREAM_END_RECORD: u16 = 0x000A;
 const DATE_1904_RECORD: u16 = 0x0022;
 const PASSWORD_RECORD: u16 = 0x002F;
 const CONTINUE_RECORD: u16 = 0x003C;
@@ -38,18 +38,22 @@ const FORMULA_TEXT_RECORD: u16 = 0x0207;
 const ROW_RECORD: u16 = 0x0208;
 const RK_NUMBER_RECORD: u16 = 0x027E;
 const FORMAT_RECORD: u16 = 0x041E;
-const BEGIN_RECORD: u16 = 0x0809;
+const SUBSTREAM_BEGIN_RECORD: u16 = 0x0809;
 
-pub(super) fn unpack(source: impl Read + Seek, bytes: u64, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
-    let stream = read_workbook_stream(source, bytes)?;
+pub(super) fn unpack_sheets(
+    source: impl Read + Seek,
+    file_bytes: u64,
+    writer: &mut SheetWriter<'_>,
+) -> Result<(), UnreadableFile> {
+    let stream = read_workbook_stream(source, file_bytes)?;
     let (mut book, mut records) = (XlsWorkbook::default(), XlsRecords(&stream));
-    if !matches!(records.next()?, (BEGIN_RECORD, record) if record.clone().read_u16()? == BIFF8_VERSION) {
+    if !matches!(records.next()?, (SUBSTREAM_BEGIN_RECORD, record) if record.clone().read_u16()? == BIFF8_VERSION) {
         return Err(old_version_error());
     }
     while book.apply_record(records.next()?)? {}
     let mut unread_from = 0;
-    book.sheets.sort();
-    for (start, name, is_hidden) in &book.sheets {
+    book.sheet_descriptors.sort();
+    for (start, name, is_hidden) in &book.sheet_descriptors {
         let rest = stream.get(*start..).filter(|_| *start >= unread_from);
         let mut records = XlsRecords(rest.ok_or_else(|| corruption_error("a sheet is missing"))?);
         writer.begin_sheet(name, *is_hidden)?;
@@ -167,7 +171,7 @@ struct XlsWorkbook {
     styles: CellStyles,
     shared_strings: Vec<Box<str>>,
     /// Each sheet's offset in the stream, its name, and whether it is hidden.
-    sheets: Vec<(usize, String, bool)>,
+    sheet_descriptors: Vec<(usize, String, bool)>,
 }
 
 impl XlsWorkbook {
@@ -179,10 +183,10 @@ impl XlsWorkbook {
             FORMAT_RECORD => self.styles.add_format(u32::from(record.read_u16()?), &record.read_text()?)?,
             STYLE_RECORD => self.styles.add_style(u32::from(record.read_u16().and_then(|_font| record.read_u16())?))?,
             SHEET_RECORD => {
-                check_sheet_count(self.sheets.len())?;
+                check_sheet_count(self.sheet_descriptors.len())?;
                 let (start, [visibility, kind, length]) = (record.read_u32_as_usize()?, record.read_bytes()?);
                 let name = record.read_text_with_length(u16::from(length))?;
-                self.sheets.extend((kind == 0).then_some((start, name, visibility & 3 != 0)));
+                self.sheet_descriptors.extend((kind == 0).then_some((start, name, visibility & 3 != 0)));
             }
             STRING_TABLE_RECORD => {
                 let count = record.read_u32_as_usize().and_then(|_uses| record.read_u32_as_usize())?;
@@ -193,7 +197,7 @@ impl XlsWorkbook {
             }
             _ => {}
         }
-        Ok(kind != END_RECORD)
+        Ok(kind != SUBSTREAM_END_RECORD)
     }
 }
 
@@ -207,11 +211,11 @@ enum XlsValue {
 #[derive(Default)]
 struct XlsSheet {
     /// Each cell's style index and value, keyed by `(row, column)`.
-    cells: BTreeMap<(u16, u16), (u16, XlsValue)>,
+    cells_by_row_and_column: BTreeMap<(u16, u16), (u16, XlsValue)>,
     hidden_rows: BTreeSet<u16>,
     /// The first row, last row and first column of each merged range.
-    merged_ranges: Vec<[u16; 3]>,
-    last_cell_position: (u16, u16),
+    merged_cell_ranges: Vec<[u16; 3]>,
+    last_cell_row_and_column: (u16, u16),
     /// Whether the sheet's formulas appear to have been evaluated: at least one has a non-empty result or contains the
     /// literal `""`. Libraries that do not evaluate formulas save every result as empty.
     has_evaluated_formulas: bool,
@@ -223,14 +227,14 @@ impl XlsSheet {
         let (mut sheet, mut depth) = (Self::default(), 0_usize);
         loop {
             match (records.next()?, depth) {
-                ((BEGIN_RECORD, _), _) => depth += 1,
+                ((SUBSTREAM_BEGIN_RECORD, _), _) => depth += 1,
                 (_, 0) => return Err(corruption_error("a sheet is missing")),
-                ((END_RECORD, _), 1) => return Ok(sheet),
-                ((END_RECORD, _), _) => depth -= 1,
+                ((SUBSTREAM_END_RECORD, _), 1) => return Ok(sheet),
+                ((SUBSTREAM_END_RECORD, _), _) => depth -= 1,
                 ((kind, record), 1) => sheet.apply_record(kind, record)?,
                 _ => {}
             }
-            if sheet.cells.len() > CELLS_MAX {
+            if sheet.cells_by_row_and_column.len() > CELLS_MAX {
                 return Err(too_large_error(format!("a sheet has more than {CELLS_MAX} cells")));
             }
         }
@@ -246,17 +250,20 @@ impl XlsSheet {
                 for _ in 0..record.read_u16()? {
                     let [top, bottom, left, _right] =
                         [record.read_u16()?, record.read_u16()?, record.read_u16()?, record.read_u16()?];
-                    self.merged_ranges.push([top, bottom, left]);
+                    self.merged_cell_ranges.push([top, bottom, left]);
                 }
             }
             FORMULA_TEXT_RECORD => {
                 let text = XlsValue::Text(record.read_text()?.into());
-                self.cells.entry(self.last_cell_position).and_modify(|(_, value)| *value = text);
+                self.cells_by_row_and_column
+                    .entry(self.last_cell_row_and_column)
+                    .and_modify(|(_, value)| *value = text);
             }
             MULTIPLE_RK_NUMBERS_RECORD => {
                 let (row, first) = (record.read_u16()?, record.read_u16()?);
                 for column in (first..=u16::MAX).take(record.data.len() / 6) {
-                    self.cells.insert((row, column), (record.read_u16()?, XlsValue::Number(record.read_rk_number()?)));
+                    self.cells_by_row_and_column
+                        .insert((row, column), (record.read_u16()?, XlsValue::Number(record.read_rk_number()?)));
                 }
             }
             NUMBER_RECORD
@@ -272,8 +279,8 @@ impl XlsSheet {
                 let value = read_cell_value(kind, record)?;
                 self.has_evaluated_formulas |=
                     kind == FORMULA_RECORD && (has_empty_text || !matches!(value, XlsValue::EmptyFormulaResult));
-                self.cells.insert(position, (style, value));
-                self.last_cell_position = position;
+                self.cells_by_row_and_column.insert(position, (style, value));
+                self.last_cell_row_and_column = position;
             }
             _ => {}
         }
@@ -282,10 +289,10 @@ impl XlsSheet {
 
     fn write(self, book: &XlsWorkbook, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
         let system = if book.uses_1904_dates { DateSystem::From1904 } else { DateSystem::From1900 };
-        for [top, bottom, left] in self.merged_ranges {
+        for [top, bottom, left] in self.merged_cell_ranges {
             writer.add_merged_range(u64::from(top)..u64::from(bottom) + 1, u64::from(left));
         }
-        let mut cells = self.cells.into_iter().peekable();
+        let mut cells = self.cells_by_row_and_column.into_iter().peekable();
         while let Some(((row, column), (style, value))) = cells.next() {
             let cell = match value {
                 XlsValue::Number(value) => book.styles.numeric_cell(usize::from(style), value, system)?,

@@ -17,7 +17,7 @@ pub(super) const SHARED_STRINGS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The maximum length of a stored name or path, in bytes.
 const NAME_BYTES_MAX: usize = 512;
 
-pub(super) fn unpack<R: Read + Seek>(
+pub(super) fn unpack_sheets<R: Read + Seek>(
     archive: &mut WorkbookArchive<R>,
     writer: &mut SheetWriter<'_>,
 ) -> Result<(), UnreadableFile> {
@@ -65,7 +65,7 @@ pub(super) fn unpack<R: Read + Seek>(
             cursor: XlsxCursor::default(),
         };
         archive.visit_xml(paths.get(&id).ok_or_else(|| corruption_error("a sheet is missing"))?, |item| {
-            sheet.handle_item(item, writer)
+            sheet.handle_xml_item(item, writer)
         })?;
     }
     Ok(())
@@ -80,7 +80,7 @@ struct CellText {
 }
 
 impl CellText {
-    fn handle_item(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
+    fn handle_xml_item(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
         match item {
             Open(b"t" | b"v", _) | Close(b"t" | b"v") => self.is_in_text_element = matches!(item, Open(..)),
             Open(b"rPh", _) | Close(b"rPh") => self.is_phonetic = matches!(item, Open(..)),
@@ -125,7 +125,7 @@ impl SharedStrings {
                 strings.text.push_str(&text);
                 strings.end_offsets.push(strings.text.len());
             }
-            next.handle_item(&item)
+            next.handle_xml_item(&item)
         })?;
         Ok(strings)
     }
@@ -156,11 +156,11 @@ fn read_styles<R: Read + Seek>(archive: &mut WorkbookArchive<R>, path: &str) -> 
 /// The row and the cell that are being read.
 #[derive(Default)]
 struct XlsxCursor {
-    row: u64,
-    is_hidden: bool,
-    column: u64,
+    row_index: u64,
+    is_row_hidden: bool,
+    column_index: u64,
     cell_type: Option<String>,
-    style: usize,
+    style_index: usize,
     has_formula: bool,
     text: CellText,
     /// The content of the `v` element. The cell's type determines whether this or the inline string (`is`) is used.
@@ -179,20 +179,20 @@ struct XlsxSheet<'a> {
 }
 
 impl XlsxSheet<'_> {
-    fn handle_item(&mut self, item: XmlItem<'_>, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
+    fn handle_xml_item(&mut self, item: XmlItem<'_>, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
         let cursor = &mut self.cursor;
         match item {
             Open(b"row", it) => {
-                cursor.row = it.number("r")?.map_or(cursor.row, |row| u64::from(row.saturating_sub(1)));
-                (cursor.column, cursor.is_hidden) = (0, it.is_true("hidden"));
+                cursor.row_index = it.number("r")?.map_or(cursor.row_index, |row| u64::from(row.saturating_sub(1)));
+                (cursor.column_index, cursor.is_row_hidden) = (0, it.is_true("hidden"));
             }
             Close(b"row") => {
-                cursor.row += 1;
-                writer.write_pending_row(cursor.row - 1..cursor.row, cursor.is_hidden)?;
+                cursor.row_index += 1;
+                writer.write_pending_row(cursor.row_index - 1..cursor.row_index, cursor.is_row_hidden)?;
             }
             Open(b"c", it) => {
-                cursor.column = it.get("r").and_then(|name| column_index(&name)).unwrap_or(cursor.column);
-                cursor.style = usize::try_from(it.number("s")?.unwrap_or(0)).map_err(corruption_error)?;
+                cursor.column_index = it.get("r").and_then(|name| column_index(&name)).unwrap_or(cursor.column_index);
+                cursor.style_index = usize::try_from(it.number("s")?.unwrap_or(0)).map_err(corruption_error)?;
                 (cursor.cell_type, cursor.has_formula, cursor.text) = (it.get("t"), false, CellText::default());
             }
             Open(b"mergeCell", it) => {
@@ -208,17 +208,17 @@ impl XlsxSheet<'_> {
                 if slot.replace(std::mem::take(&mut cursor.text).finish()).is_some() {
                     return Err(corruption_error(format!(
                         "cell {} has more than one value",
-                        cell_name(cursor.column, cursor.row + 1)
+                        cell_name(cursor.column_index, cursor.row_index + 1)
                     )));
                 }
             }
             Open(b"f", _) => cursor.has_formula = true,
             Close(b"c") => {
                 let cell = self.finish_cell()?;
-                writer.add_cell(self.cursor.column, &cell)?;
-                self.cursor.column += 1;
+                writer.add_cell(self.cursor.column_index, &cell)?;
+                self.cursor.column_index += 1;
             }
-            other @ (Open(..) | Text(_) | Close(_)) => cursor.text.handle_item(&other)?,
+            other @ (Open(..) | Text(_) | Close(_)) => cursor.text.handle_xml_item(&other)?,
         }
         Ok(())
     }
@@ -234,14 +234,14 @@ impl XlsxSheet<'_> {
             _ if self.cursor.has_formula && !self.has_evaluated_formulas && text.trim() == "0" => {
                 SheetCell::text(MISSING_FORMULA_VALUE)
             }
-            Some("str" | "inlineStr") => self.styles.text_cell(self.cursor.style, &text),
+            Some("str" | "inlineStr") => self.styles.text_cell(self.cursor.style_index, &text),
             _ if text.trim().is_empty() => {
                 SheetCell::text(if self.cursor.has_formula { MISSING_FORMULA_VALUE } else { "" })
             }
             Some("s") => {
                 let shared_string = text.trim().parse().ok().and_then(|index| self.strings.get(index));
                 self.styles.text_cell(
-                    self.cursor.style,
+                    self.cursor.style_index,
                     shared_string.ok_or_else(|| corruption_error("the text of a cell is missing"))?,
                 )
             }
@@ -250,7 +250,7 @@ impl XlsxSheet<'_> {
             Some("e") => SheetCell::error(&text),
 
             Some("n") | None => self.styles.numeric_cell(
-                self.cursor.style,
+                self.cursor.style_index,
                 text.trim().parse().map_err(corruption_error)?,
                 self.date_system,
             )?,

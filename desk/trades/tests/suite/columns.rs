@@ -1,7 +1,7 @@
 //! Tests the unmapped columns of a trade file. A harmless column is only listed as unread. Any other column raises a
 //! question for the user, which a column mapping resolves.
 
-use trades::{FileMapping, NamedMapping, ReadingOptions, ReviewFault};
+use trades::{FileMapping, NamedMapping, ReviewFault, TradeFileReadOptions};
 
 use crate::reading::{options, read, read_with_options, read_with_settings, review_file};
 
@@ -137,7 +137,9 @@ fn an_ambiguous_column_raises_a_question_and_every_offered_choice_resolves_it() 
         let question = &raised.questions[0];
         assert!(!question.interpretations.is_empty(), "{file}");
         for reading in &question.interpretations {
-            let found = read_with_settings(&file, &format!("{}={}", question.option, reading.option_value)).concat();
+            let found =
+                read_with_settings(&file, &format!("{}={}", question.resolving_option_name, reading.option_value))
+                    .concat();
             if found.contains("does not fit the file") || found.contains(&question.summary()) {
                 failures.push(format!("{file}  {}: {found}", reading.option_value));
             }
@@ -255,18 +257,18 @@ fn a_saved_mapping_is_used_for_its_header_and_named_in_the_list_of_columns() {
         NamedMapping { name: name.to_owned(), header: header.split(';').map(str::to_owned).collect(), settings }
     };
     let (bank, other) = (saved("bank", "Ref;To;Amount;CCY;Fee;Note"), saved("other", "ref;to;amount;ccy;fee"));
-    let with_saved = |saved: &[&NamedMapping]| ReadingOptions {
+    let with_saved = |saved: &[&NamedMapping]| TradeFileReadOptions {
         saved_mappings: saved.iter().copied().cloned().collect(),
         ..options()
     };
     let (review, _) = review_file(file.as_bytes(), with_saved(&[&other, &bank])).unwrap();
     assert_eq!(
-        review.interpretation_report().unwrap().to_string(),
+        review.field_mapping_report().unwrap().to_string(),
         "Columns read: ref as reference | to as payee | amount as amount | ccy as currency. Not read: Fee | Note. Mapping: bank."
     );
     assert!(read_with_options(&file, with_saved(&[&other]))[0].contains("(columns=fee:ignore)"));
     assert!(read_with_options(&file, with_saved(&[&bank, &bank]))[0].contains("(mapping=bank)"));
-    let named = ReadingOptions { mapping: Some(other), ..options() };
+    let named = TradeFileReadOptions { selected_mapping: Some(other), ..options() };
     assert_eq!(read_with_options(&file, named.clone()), ["P: alice pay bob 1000.00 EUR"]);
     assert!(read_with_options(PAYMENT.join("\n"), named)[0].contains("the mapping \"other\" does not fit the file"));
 }

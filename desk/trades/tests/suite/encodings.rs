@@ -74,9 +74,9 @@ fn a_garbled_reference_fails() {
 fn a_line_lists_alternative_references_that_an_earlier_upload_may_have_used() {
     let earlier = |file: &str, columns: &str| {
         let mut options = options();
-        options.overrides.set_option("columns", columns).unwrap();
+        options.mapping_overrides.set_option("columns", columns).unwrap();
         let (review, text) = review_file(file.as_bytes(), options).unwrap();
-        review.read(Cursor::new(text)).unwrap().next().unwrap().unwrap().legacy_references
+        review.read_lines(Cursor::new(text)).unwrap().next().unwrap().unwrap().legacy_references
     };
     assert_eq!(earlier("ref,to,amount\nMüller-1,bob,1 USD", ""), ["MÃ¼ller-1"]);
     assert_eq!(earlier("ref,deal,to,amount\nA,B,bob,1 USD", "deal:reference,ref:ignore"), ["A"]);

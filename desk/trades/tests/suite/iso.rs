@@ -99,7 +99,7 @@ fn an_instruction_is_read_unambiguously_or_refused() {
 fn each_outcome_produces_the_matching_response_message() {
     for (status, parts) in [
         (LineStatus::Settled, ["sese.025", "<SttldAmt><Amt Ccy=\"USD\">502.50</Amt><CdtDbtInd>CRDT"]),
-        (LineStatus::Open, ["sese.024", "<Umtchd><Rsn><Cd><Cd>CMIS"]),
+        (LineStatus::AwaitingCounterparty, ["sese.024", "<Umtchd><Rsn><Cd><Cd>CMIS"]),
         (LineStatus::NotDue, ["sese.024", "<Cd>FUTU</Cd>"]),
         (LineStatus::Failed, ["<Rjctd>", "<AddtlRsnInf>307 a &lt; b</AddtlRsnInf>"]),
         (LineStatus::DryRunPassed, ["sese.024", "<Id>DRYR</Id>"]),

@@ -2,7 +2,7 @@
 
 use std::io::{Cursor, sink};
 
-use trades::{LineStatus, review, unpack};
+use trades::{LineStatus, review_trade_file, unpack};
 use zip::CompressionMethod;
 
 use crate::reading::{SAMPLE_MESSAGES, SAMPLE_TRADES, options, outcome};
@@ -12,9 +12,9 @@ use crate::workbooks::{oversized_workbooks, xlsx, xlsx_rows};
 fn peak_bytes(file: &str) -> u64 {
     let settled = outcome(LineStatus::Settled, "done");
     let allocations = allocation_counter::measure(|| {
-        let review = review(Cursor::new(file), options()).unwrap();
+        let review = review_trade_file(Cursor::new(file), options()).unwrap();
         let mut response = review.response_writer(Cursor::new(file)).unwrap();
-        for line in review.read(Cursor::new(file)).unwrap() {
+        for line in review.read_lines(Cursor::new(file)).unwrap() {
             line.unwrap().operation.unwrap();
             response.write_line(&settled, &mut sink()).unwrap();
         }
@@ -49,7 +49,7 @@ fn a_long_workbook_needs_no_more_memory_than_a_short_one() {
         let allocations = allocation_counter::measure(|| {
             let workbook = unpack(Cursor::new(&file), &mut text).unwrap();
             let review = workbook.review(Cursor::new(&text), options()).unwrap();
-            assert_eq!(review.read(Cursor::new(&text)).unwrap().count(), times);
+            assert_eq!(review.read_lines(Cursor::new(&text)).unwrap().count(), times);
         });
         allocations.bytes_max
     };

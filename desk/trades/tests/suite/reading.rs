@@ -4,8 +4,8 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 use trades::{
-    CalendarDay, DueStatus, FileLine, FileReview, LineOperation, LineOutcome, LineStatus, NameResolver, ReadingOptions,
-    ReviewFault,
+    CalendarDay, DueStatus, FileLine, LineOperation, LineOutcome, LineStatus, NameResolver, ReviewFault,
+    ReviewedTradeFile, TradeFileReadOptions,
 };
 
 pub(crate) const SAMPLE_TRADES: &str = include_str!("../../samples/trades.csv");
@@ -26,9 +26,12 @@ impl NameResolver for TestNames {
 
 /// Checks a trade file's format and ambiguities. Returns the review and the bytes to read lines from: a workbook's
 /// unpacked text, or else the file itself.
-pub(crate) fn review_file(file: &[u8], options: ReadingOptions) -> Result<(FileReview, Vec<u8>), ReviewFault> {
+pub(crate) fn review_file(
+    file: &[u8],
+    options: TradeFileReadOptions,
+) -> Result<(ReviewedTradeFile, Vec<u8>), ReviewFault> {
     if !trades::is_workbook(&mut Cursor::new(file))? {
-        return Ok((trades::review(Cursor::new(file), options)?, file.to_vec()));
+        return Ok((trades::review_trade_file(Cursor::new(file), options)?, file.to_vec()));
     }
     let mut text = Vec::new();
     let workbook = trades::unpack(Cursor::new(file), &mut text)?;
@@ -39,22 +42,25 @@ pub(crate) fn review_file(file: &[u8], options: ReadingOptions) -> Result<(FileR
 pub(crate) fn read_with_settings(file: impl AsRef<[u8]>, settings: &str) -> Vec<String> {
     let mut options = options();
     for (option, value) in settings.split('&').filter_map(|setting| setting.split_once('=')) {
-        options.overrides.set_option(option, value).unwrap();
+        options.mapping_overrides.set_option(option, value).unwrap();
     }
     read_with_options(file, options)
 }
 
 /// Returns the options for a file that Alice uploads on 15 January 2027.
-pub(crate) fn options() -> ReadingOptions {
+pub(crate) fn options() -> TradeFileReadOptions {
     let today = CalendarDay::from_unix_millis(1_800_000_000_000);
-    ReadingOptions { name_resolver: Some(Arc::new(TestNames)), ..ReadingOptions::new(today, vec!["alice".to_owned()]) }
+    TradeFileReadOptions {
+        name_resolver: Some(Arc::new(TestNames)),
+        ..TradeFileReadOptions::new(today, vec!["alice".to_owned()])
+    }
 }
 
 /// Returns a summary of each line, or a single error message if the file is refused.
-pub(crate) fn read_with_options(file: impl AsRef<[u8]>, options: ReadingOptions) -> Vec<String> {
+pub(crate) fn read_with_options(file: impl AsRef<[u8]>, options: TradeFileReadOptions) -> Vec<String> {
     match review_file(file.as_ref(), options) {
         Ok((review, file)) => {
-            review.read(Cursor::new(&file)).unwrap().map(|line| describe_line(line.unwrap())).collect()
+            review.read_lines(Cursor::new(&file)).unwrap().map(|line| describe_line(line.unwrap())).collect()
         }
         Err(fault) => vec![format!("refused: {fault}")],
     }
@@ -66,17 +72,20 @@ pub(crate) fn read(file: impl AsRef<[u8]>) -> Vec<String> {
 
 pub(crate) fn line_numbers(file: &str) -> Vec<u64> {
     let (review, _) = review_file(file.as_bytes(), options()).unwrap();
-    review.read(Cursor::new(file)).unwrap().map(|line| line.unwrap().number).collect()
+    review.read_lines(Cursor::new(file)).unwrap().map(|line| line.unwrap().line_number).collect()
 }
 
 fn describe_line(line: FileLine) -> String {
     let order = match line.operation {
-        Ok(LineOperation::Trade(it)) => format!("{} {} <> {} {}", it.party, it.deliver, it.counterparty, it.receive),
-        Ok(LineOperation::ReceiveFreeOfPayment { party, counterparty, receive }) => {
+        Ok(LineOperation::Trade(it)) => {
+            format!("{} {} <> {} {}", it.party, it.amount_to_deliver, it.counterparty, it.amount_to_receive)
+        }
+        Ok(LineOperation::ReceiveFreeOfPayment { party, counterparty, amount_to_receive: receive }) => {
             format!("{party} awaits {counterparty} {receive}")
         }
         Ok(LineOperation::Instruction(it)) => {
-            let amounts = [it.deliver, it.receive].into_iter().flatten().map(|amount| amount.to_string());
+            let amounts =
+                [it.amount_to_deliver, it.amount_to_receive].into_iter().flatten().map(|amount| amount.to_string());
             let words = [it.party, it.action.to_owned()].into_iter().chain(it.counterparty).chain(amounts);
             words.collect::<Vec<_>>().join(" ")
         }
@@ -100,11 +109,11 @@ pub(crate) fn outcome(status: LineStatus, detail: &str) -> LineOutcome {
         settled_amounts: (status == LineStatus::Settled).then(|| settled_amounts("5 BOND", "502.50 USD")),
         status,
         detail: detail.to_owned(),
-        code: (status == LineStatus::Failed).then_some(307),
+        error_code: (status == LineStatus::Failed).then_some(307),
         reason: None,
         may_be_duplicate: false,
         is_outcome_unknown: false,
-        transaction: (status == LineStatus::Settled).then_some(transaction),
+        transaction_id_and_time: (status == LineStatus::Settled).then_some(transaction),
     }
 }
 

@@ -12,7 +12,7 @@ fn a_response_preserves_rows_dialect_and_encoding_and_replaces_earlier_results()
         b"sep=;\r\nM\xe4rz\r\n\r\nRef;To;Amount;Note;result;result_code;result_detail;result_transaction\r\n\
                      P;bob;1,50 USD;;failed;307;\"n\xe4; no\";\r\nTotal;;1,50\r\n";
     assert_eq!(failed, expected);
-    let open = outcome(LineStatus::Open, "waits");
+    let open = outcome(LineStatus::AwaitingCounterparty, "waits");
     assert_eq!(write_response(failed, &open), write_response(file, &open));
 }
 

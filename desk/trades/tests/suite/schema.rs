@@ -6,7 +6,9 @@ use std::io::Cursor;
 use std::process::Command;
 
 use quick_xml::events::Event;
-use trades::{LineOutcome, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference, UnsettledReason, review};
+use trades::{
+    LineOutcome, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference, UnsettledReason, review_trade_file,
+};
 
 use crate::reading::{SAMPLE_MESSAGES, options, outcome, read, settled_amounts, write_response};
 
@@ -65,10 +67,11 @@ fn every_element_is_read_ignored_or_refused_with_its_path() {
     let mut read_paths = BTreeSet::new();
     for (root, path) in all.iter().map(|(root, path)| (root, path.replace(['*', '|'], ""))) {
         let (message, element) = (message_with_element(root, &path), path.split("/@").next().unwrap());
-        let (result, reviewed) = (read(&message).concat(), review(Cursor::new(&message), options()).unwrap());
+        let (result, reviewed) =
+            (read(&message).concat(), review_trade_file(Cursor::new(&message), options()).unwrap());
         assert!(!result.contains("is not understood") && !result.contains("is not in sese"), "{result}");
-        let reading = reviewed.interpretation_report().unwrap();
-        let is_read = reading.used_fields.iter().any(|(listed, _)| *listed == path);
+        let reading = reviewed.field_mapping_report().unwrap();
+        let is_read = reading.used_fields_with_meanings.iter().any(|(listed, _)| *listed == path);
         let is_harmless = reading.ignored_fields.iter().any(|listed| listed.starts_with(&format!("{path} (")));
         assert!(is_read || is_harmless || result.contains(&format!(" {element}: ")), "{path}: {result}");
         read_paths.extend(is_read.then(|| path.clone()));
@@ -220,7 +223,7 @@ fn responses_are_valid_against_the_published_schema() {
         outcome(LineStatus::DryRunPassed, ""),
         LineOutcome { is_outcome_unknown: true, ..outcome(LineStatus::Failed, &detail) },
     ];
-    for status in [LineStatus::Open, LineStatus::NotDue, LineStatus::Failed] {
+    for status in [LineStatus::AwaitingCounterparty, LineStatus::NotDue, LineStatus::Failed] {
         outcomes.extend(reasons.iter().map(|reason| LineOutcome { reason: *reason, ..outcome(status, &detail) }));
     }
     for (status, is_caused_by_counterparty) in
@@ -237,7 +240,11 @@ fn responses_are_valid_against_the_published_schema() {
                 is_matched: is_matched.or((status == QueuedStatus::Unmatched).then_some(false)),
                 is_caused_by_counterparty,
             };
-            outcomes.push(LineOutcome { queued_outcome: Some(queued), reason, ..outcome(LineStatus::Open, &detail) });
+            outcomes.push(LineOutcome {
+                queued_outcome: Some(queued),
+                reason,
+                ..outcome(LineStatus::AwaitingCounterparty, &detail)
+            });
         }
     }
     let mut responses: Vec<Vec<u8>> = outcomes.iter().map(|outcome| write_response(SAMPLE_MESSAGES, outcome)).collect();

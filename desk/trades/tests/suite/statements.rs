@@ -7,7 +7,7 @@ use trades::{FormattedAccount, FormattedBalance, FormattedLedgerHead, FormattedM
 use crate::schema::schema_path;
 
 fn balance(total: &str, free: &str, locked: &str) -> FormattedBalance {
-    FormattedBalance { total: total.to_owned(), free: free.to_owned(), locked: locked.to_owned() }
+    FormattedBalance { total: total.to_owned(), available: free.to_owned(), locked: locked.to_owned() }
 }
 
 /// Builds a statement in which Alice locks `amount` of an asset and delivers it against dollars. `text` is the
@@ -18,8 +18,8 @@ fn statement(symbol: &str, amount: &str, text: &str) -> FormattedStatement {
         kind: "lock",
         time: time.clone(),
         local_time: "2027-01-04T11:00:00.000+01:00".to_owned(),
-        change: balance("0", &negated, amount),
-        balance: amount.to_owned(),
+        balance_change: balance("0", &negated, amount),
+        running_balance: amount.to_owned(),
         reference: text.to_owned(),
         counterparty: "bob".to_owned(),
         transaction: "cd".repeat(32),
@@ -28,17 +28,17 @@ fn statement(symbol: &str, amount: &str, text: &str) -> FormattedStatement {
     };
     let swap = FormattedMovement {
         kind: "swap",
-        change: balance(&negated, "0", &negated),
-        balance: "0".to_owned(),
-        other_leg: Some(("USD".to_owned(), "100.50".to_owned())),
+        balance_change: balance(&negated, "0", &negated),
+        running_balance: "0".to_owned(),
+        other_leg_symbol_and_amount: Some(("USD".to_owned(), "100.50".to_owned())),
         ..lock.clone()
     };
     let gap = FormattedMovement {
         kind: "gap",
         time: time.clone(),
         local_time: "2027-01-04T11:00:00.000+01:00".to_owned(),
-        change: balance("-1", "-1", "0"),
-        balance: "-1".to_owned(),
+        balance_change: balance("-1", "-1", "0"),
+        running_balance: "-1".to_owned(),
         ..FormattedMovement::default()
     };
     FormattedStatement {
@@ -46,23 +46,23 @@ fn statement(symbol: &str, amount: &str, text: &str) -> FormattedStatement {
         address: "party1".repeat(11),
         opening_time: "2027-01-04T00:00:00.000Z".to_owned(),
         closing_time: "2027-01-05T00:00:00.000Z".to_owned(),
-        dates: ["2027-01-04"; 2].map(str::to_owned),
+        opening_and_closing_dates: ["2027-01-04"; 2].map(str::to_owned),
         page: trades::StatementPage {
             id: "7-abab".to_owned(),
             number: 1,
-            period: ["2027-01-04T00:00:00.000Z", "2027-01-04T23:59:59.999Z"].map(str::to_owned),
+            period_start_and_end: ["2027-01-04T00:00:00.000Z", "2027-01-04T23:59:59.999Z"].map(str::to_owned),
         },
         head: FormattedLedgerHead { batch: 7, time, hash: "ab".repeat(32), signed_head_hex: "0123".to_owned() },
         accounts: vec![FormattedAccount {
             asset: symbol.to_owned(),
             symbol: symbol.to_owned(),
-            identifier: format!("{symbol}@ef"),
-            opening: balance(amount, amount, "0"),
+            asset_id: format!("{symbol}@ef"),
+            opening_balance: balance(amount, amount, "0"),
             movements: vec![lock, swap, gap],
-            closing: balance("-1", "-1", "0"),
+            closing_balance: balance("-1", "-1", "0"),
         }],
         remarks: vec!["A gap -- of two batches".to_owned()],
-        has_more: false,
+        has_more_pages: false,
     }
 }
 
@@ -114,12 +114,12 @@ fn statements_are_valid_against_the_published_schema() {
     let hostile_text = "<a & \u{1}> ]]> ü".repeat(30);
     let statements = [
         statement("DE0001102580", "250000.00", "T-1"),
-        FormattedStatement { has_more: true, ..statement("USD", "0.000000000000000001", "") },
+        FormattedStatement { has_more_pages: true, ..statement("USD", "0.000000000000000001", "") },
         statement("x", &"9".repeat(20), &hostile_text),
         FormattedStatement {
             party: hostile_text.clone(),
             accounts: Vec::new(),
-            has_more: true,
+            has_more_pages: true,
             ..statement("x", "1", "")
         },
     ];

@@ -1,6 +1,6 @@
 //! Tests title lines in a trade file that change the meaning of its rows, and files that contradict a saved mapping.
 
-use trades::{FileMapping, NamedMapping, ReadingOptions};
+use trades::{FileMapping, NamedMapping, TradeFileReadOptions};
 
 use crate::columns::assert_all_contain;
 use crate::reading::{options, read, read_with_options, read_with_settings};
@@ -12,11 +12,14 @@ fn file_with_title(title: &str) -> String {
     format!("{title}\n{HEADER}\nP,bob,10.00,EUR\n")
 }
 
-fn options_with_saved_mapping(header: &str, option: &str, value: &str) -> ReadingOptions {
+fn options_with_saved_mapping(header: &str, option: &str, value: &str) -> TradeFileReadOptions {
     let mut settings = FileMapping::default();
     settings.set_option(option, value).unwrap();
     let header = header.split(',').map(str::to_owned).collect();
-    ReadingOptions { saved_mappings: vec![NamedMapping { name: "bank".to_owned(), header, settings }], ..options() }
+    TradeFileReadOptions {
+        saved_mappings: vec![NamedMapping { name: "bank".to_owned(), header, settings }],
+        ..options()
+    }
 }
 
 #[test]
@@ -69,7 +72,7 @@ fn a_saved_thousands_scale_needs_a_confirming_title_or_explicit_selection() {
     assert!(
         read_with_options(file_with_title(""), thousands())[0].contains("they are as written (columns=amount:amount)")
     );
-    let named = ReadingOptions { mapping: thousands().saved_mappings.pop(), ..options() };
+    let named = TradeFileReadOptions { selected_mapping: thousands().saved_mappings.pop(), ..options() };
     assert!(read_with_options(file_with_title(""), named)[0].contains("bob 10000"));
 }
 
@@ -79,7 +82,7 @@ fn a_file_that_contradicts_a_saved_convention_raises_a_question() {
     let mut comma = options_with_saved_mapping(HEADER, "decimal_mark", "comma");
     assert_eq!(read_with_options(numbers("2"), comma.clone())[0], "A: alice pay bob 1500 EUR");
     assert!(read_with_options(numbers("2.50"), comma.clone())[0].contains("saved mapping: 1.5 (decimal_mark=point)"));
-    comma.overrides.set_option("decimal_mark", "point").unwrap();
+    comma.mapping_overrides.set_option("decimal_mark", "point").unwrap();
     assert_eq!(read_with_options(numbers("2.50"), comma).len(), 2);
     let dates = "ref,to,amount,date\nA,bob,1 EUR,12/01/2026\nB,bob,1 EUR,12/28/2026";
     assert!(

@@ -1,6 +1,6 @@
 //! Tests that each number and date in a trade file is read exactly, reported as ambiguous, or refused with a reason.
 
-use trades::{DateOrder, DecimalMark, ReadingOptions};
+use trades::{DateOrder, DecimalMark, TradeFileReadOptions};
 
 use crate::reading::{options, read, read_with_options};
 
@@ -60,7 +60,7 @@ fn an_ambiguous_number_is_refused_unless_other_rows_or_an_option_resolve_it() {
     assert_eq!(read(payments(&["1,500", "2.50", "2,50"])), [question]);
     assert_eq!(read(payments(&["1,500", "2.50"]))[0], "P: alice pay bob 1500 USD");
     assert_eq!(read(payments(&["1,500", "1.000.000"]))[0], "P: alice pay bob 1.500 USD");
-    let explicit = ReadingOptions { decimal_mark: Some(DecimalMark::Comma), ..options() };
+    let explicit = TradeFileReadOptions { decimal_mark: Some(DecimalMark::Comma), ..options() };
     let found = read_with_options(payments(&["1.500", "2.50"]), explicit);
     assert_eq!(found, ["P: alice pay bob 1500 USD", "P: amount: \"2.50\" does not match decimal_mark=comma"]);
 }
@@ -90,7 +90,7 @@ fn an_ambiguous_date_is_refused_unless_other_rows_or_an_option_resolve_it() {
     let question = read(payments_with_dates(&["03/04/2027"])).concat();
     assert!(question.ends_with("3 April 2027 (date_order=dmy) or 4 March 2027 (date_order=mdy)"), "{question}");
     assert!(read(payments_with_dates(&["03/04/2027", "13/04/2027"]))[0].ends_with("2027-04-03"));
-    let explicit = ReadingOptions { date_order: Some(DateOrder::MonthFirst), ..options() };
+    let explicit = TradeFileReadOptions { date_order: Some(DateOrder::MonthFirst), ..options() };
     assert!(read_with_options(payments_with_dates(&["03/04/2027"]), explicit)[0].ends_with("2027-03-04"));
 }
 

@@ -3,7 +3,7 @@
 
 use std::io::{Cursor, Write};
 
-use trades::{LineStatus, ReadingOptions};
+use trades::{LineStatus, TradeFileReadOptions};
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipWriter};
 
@@ -150,7 +150,7 @@ fn the_one_visible_sheet_with_trades_is_read() {
     let book = |sheets: &[(&str, &str)]| xlsx(sheets, "", CompressionMethod::Stored);
     let file = book(&[("", &notes), ("", ""), ("", &payment)]);
     assert_eq!(read(&file), ["P: alice pay bob 1 USD"]);
-    let listed = review_file(&file, options()).unwrap().0.interpretation_report().unwrap().to_string();
+    let listed = review_file(&file, options()).unwrap().0.field_mapping_report().unwrap().to_string();
     assert!(listed.ends_with("Sheet: S2. Sheets not read: S0."), "{listed}");
     assert!(read(book(&[("", &notes), ("state=\"hidden\"", &payment)]))[0].contains("is hidden"));
     assert!(read(book(&[("", &payment), ("state=\"veryHidden\"", &payment)]))[0].contains("the hidden sheet \"S1\""));
@@ -173,8 +173,8 @@ fn numeric_cells_do_not_disambiguate_text_cells_and_cell_errors_are_reported() {
 
 /// Writes the response file in which every line has settled.
 pub(crate) fn settled_response(file: &[u8], settings: &[(&str, &str)]) -> Vec<u8> {
-    let mut options: ReadingOptions = options();
-    settings.iter().for_each(|(option, value)| options.overrides.set_option(option, value).unwrap());
+    let mut options: TradeFileReadOptions = options();
+    settings.iter().for_each(|(option, value)| options.mapping_overrides.set_option(option, value).unwrap());
     let (review, text) = review_file(file, options).unwrap();
     let (mut writer, mut bytes) = (review.response_writer(Cursor::new(text)).unwrap(), Vec::new());
     (0..review.line_count())

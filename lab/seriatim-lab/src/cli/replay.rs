@@ -9,7 +9,7 @@ use crate::block;
 use crate::replay::{BlockReplayResult, ReplayOrder, replay};
 use ::bench::audit::{ExpectedState, audit};
 use ::bench::meter::Meter;
-use ::bench::report::{GraphShape, Report};
+use ::bench::report::{Report, TransactionGraphStatistics};
 use anyhow::Context as _;
 use client::{Access, Client, Context};
 use launcher::{LocalCluster, LocalClusterOptions, count_healthy_validators};
@@ -65,10 +65,10 @@ pub(crate) async fn run(arguments: ReplayArguments) -> anyhow::Result<ExitCode> 
             node_count: 3,
             validator_count: 2,
             prover_count: 0,
-            name: "replay".to_owned(),
+            ledger_name: "replay".to_owned(),
             prefers_default_ports: false,
             directory: None,
-            tls: false,
+            uses_tls: false,
         };
         Some(LocalCluster::start(&options).await?)
     } else {
@@ -119,13 +119,13 @@ async fn replay_in_order(
         Context { nonce, ..template }
     })?;
     let meter = Arc::new(Meter::with_parent(overall_meter));
-    let display_task = tokio::spawn(view::draw(nodes.clone(), Arc::clone(&meter), None));
+    let display_task = tokio::spawn(view::draw_cluster_view(nodes.clone(), Arc::clone(&meter), None));
     let replayed: BlockReplayResult = replay(&connections, &plan, order, &meter).await;
     display_task.abort();
-    let mut report = Report { workload: name.to_owned(), quick_build: bench::IS_QUICK_BUILD, ..Report::default() };
+    let mut report = Report { workload: name.to_owned(), quick_build: bench::IS_DEBUG_BUILD, ..Report::default() };
     meter.fill_report(&mut report, replayed.elapsed.as_secs_f64());
     report.validators = count_healthy_validators(nodes).await;
-    let shape: GraphShape = plan.shape.clone();
+    let shape: TransactionGraphStatistics = plan.shape.clone();
     let expected_count = shape.ledger_transactions + shape.funding_transactions;
     if replayed.committed_ids.len() != expected_count {
         let committed_count = replayed.committed_ids.len();

@@ -94,7 +94,7 @@ impl MaintenanceOperation {
         plan: &EndurancePlan,
         processes: &watch::Sender<Vec<MonitoredProcess>>,
     ) -> anyhow::Result<u64> {
-        let follower = cluster.leader().await.map_or(0, |leader| (leader + 1) % 3);
+        let follower = cluster.leader_index().await.map_or(0, |leader| (leader + 1) % 3);
         let (address, all_endpoints) = (cluster.endpoints().swap_remove(follower), cluster.endpoints().join(","));
         match self {
             Self::NodeRestart => {
@@ -147,7 +147,7 @@ async fn run_cli(arguments: &[&str], endpoints: &str) -> anyhow::Result<()> {
 
 /// Makes the leader take a snapshot, so that a new node has few log entries to apply after installing it.
 async fn take_leader_snapshot(cluster: &LocalCluster) -> anyhow::Result<()> {
-    let Some(leader) = cluster.leader().await else { return Ok(()) };
+    let Some(leader) = cluster.leader_index().await else { return Ok(()) };
     let status = async || cluster.status().await.swap_remove(leader).status;
     let goal = status().await.map_or(0, |status| status.applied_index);
     poll_until_at_least("the leader's snapshot", goal, async || {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use bench::report::Latency;
+use bench::report::LatencyPercentiles;
 use client::{Client, Consistency, Watch};
 use futures::{StreamExt, TryStreamExt, stream};
 use ledger::{Party, TransactionId};
@@ -32,7 +32,7 @@ pub(super) struct ReaderReport {
     pub(super) updates: u64,
     pub(super) reads: u64,
     /// The settlement latency while the readers ran, with one entry per reporting interval.
-    pub(super) latency_ms: Vec<Latency>,
+    pub(super) latency_ms: Vec<LatencyPercentiles>,
 }
 
 /// The running subscriber and reader tasks. A task exits only if it fails.
@@ -77,7 +77,7 @@ impl ReaderTasks {
         Ok(readers)
     }
 
-    pub(super) fn stop(mut self, latency_ms: Vec<Latency>) -> anyhow::Result<ReaderReport> {
+    pub(super) fn stop(mut self, latency_ms: Vec<LatencyPercentiles>) -> anyhow::Result<ReaderReport> {
         self.tasks.try_join_next().transpose()?.transpose()?;
         let [updates, reads] = [self.update_count, self.read_count].map(|count| count.load(Ordering::Relaxed));
         Ok(ReaderReport { subscribers: self.subscriber_count, updates, reads, latency_ms })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bench::html::{Chart, ChartLine, HtmlPage};
-use bench::report::{Latency, u64_to_f64};
+use bench::report::{LatencyPercentiles, u64_to_f64};
 use serde::Serialize;
 
 use super::operations::{MaintenanceOperation, MaintenanceTiming};
@@ -31,9 +31,9 @@ pub(crate) struct EnduranceReport {
     pub(crate) problems: Vec<String>,
     pub(super) period_seconds: u64,
     /// The settlement latency in each period of `period_seconds`.
-    pub(super) latency_ms: Vec<Latency>,
+    pub(super) latency_ms: Vec<LatencyPercentiles>,
     /// The baseline settlement latency, measured at the same rate on an empty ledger without maintenance.
-    pub(super) control_latency_ms: Option<Latency>,
+    pub(super) control_latency_ms: Option<LatencyPercentiles>,
     pub(super) readers: Option<ReaderReport>,
     pub(super) p99_ms_by_second: Vec<f64>,
     pub(super) settlements_by_second: Vec<u64>,
@@ -148,7 +148,7 @@ impl EnduranceReport {
         )];
         facts.extend(self.peak.map(|peak| ("Peak", format!("{peak:.0} settlements/s"))));
         facts.push(("Load", format!("{rate}/s for {seconds} s: {settlements} settled, {pushed_back} pushed back")));
-        let p99 = |periods: &[Latency]| {
+        let p99 = |periods: &[LatencyPercentiles]| {
             Vec::from_iter(periods.iter().map(|latency| format!("{:.0}", latency.p99))).join(", ")
         };
         facts.push(("p99 latency", format!("{} ms, in periods of {} s", p99(&self.latency_ms), self.period_seconds)));
@@ -195,7 +195,7 @@ impl EnduranceReport {
             &format!("{verdict} {met} of {} targets are met.", self.bars.len()),
         );
         page.add_summary_table(&self.summary_rows());
-        let latency = |name, value: fn(&Latency) -> f64| {
+        let latency = |name, value: fn(&LatencyPercentiles) -> f64| {
             ChartLine::new(
                 name,
                 (1..)
@@ -238,11 +238,11 @@ mod tests {
     fn a_target_is_missed_on_high_latency_memory_growth_or_a_missing_measurement() {
         let met = |p99: [f64; 3], memory: [u64; 3]| {
             let samples = memory.map(|memory_bytes| ResourceSample { seconds: 0.0, memory_bytes, disk_bytes: 0 });
-            let latency_ms = p99.map(|p99| Latency { p99, ..Latency::default() }).to_vec();
+            let latency_ms = p99.map(|p99| LatencyPercentiles { p99, ..LatencyPercentiles::default() }).to_vec();
             let mut report = EnduranceReport {
                 latency_ms,
                 period_seconds: 60,
-                control_latency_ms: Some(Latency { p99: 10.0, ..Latency::default() }),
+                control_latency_ms: Some(LatencyPercentiles { p99: 10.0, ..LatencyPercentiles::default() }),
                 operations: vec![MaintenanceTiming {
                     what: MaintenanceOperation::Backup,
                     at: 60.0,

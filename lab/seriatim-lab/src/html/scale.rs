@@ -2,7 +2,7 @@
 
 use crate::scale::{ScaleReport, ScaleRunResult, SweptParameter};
 use bench::html::{Chart, ChartLine, HtmlPage};
-use bench::processes::{LOAD_GENERATOR, NODE_ROLE, VALIDATOR_ROLE};
+use bench::processes::{LOAD_GENERATOR_ROLE, NODE_ROLE, VALIDATOR_ROLE};
 use bench::report::{Report, u64_to_f64};
 
 const OFFERED_LOAD_AXIS_LABEL: &str = "settlements offered per second";
@@ -97,7 +97,7 @@ fn charts_by_cluster_size(scale: &ScaleReport, sweep: SweptParameter, size: &'st
         .with_log_scale()
         .with_line(ChartLine::new("p50", by_size(&|report| Some(report.settlement_latency_ms.p50))))
         .with_line(ChartLine::new("p99", by_size(&|report| Some(report.settlement_latency_ms.p99))));
-    let roles = [NODE_ROLE, VALIDATOR_ROLE, LOAD_GENERATOR];
+    let roles = [NODE_ROLE, VALIDATOR_ROLE, LOAD_GENERATOR_ROLE];
     let cpu = Chart::new(format!("CPU per transaction by {size}"), size, "µs, all processes of a role").with_lines(
         roles.map(|role| ChartLine::new(role, by_size(&|report| cpu_micros_per_transaction(report, role)))),
     );

@@ -20,7 +20,7 @@ use super::participants::{Participants, ScenarioFault};
 use super::sizes::SizeGenerator;
 use super::testbed::Testbed;
 use super::{ArrivalPattern, Scenario};
-use bench::report::{Latency, u64_to_f64, usize_to_f64};
+use bench::report::{LatencyPercentiles, u64_to_f64, usize_to_f64};
 use bench::schedule::ArrivalSchedule;
 
 /// Highest latency that the histograms distinguish, in microseconds.
@@ -40,7 +40,7 @@ pub struct Performance {
     pub settlements_per_second: f64,
     /// The latency from proposal to settlement outcome, in milliseconds, of the settlements that started in the
     /// measured interval.
-    pub latency_ms: Latency,
+    pub latency_ms: LatencyPercentiles,
 }
 
 /// The results of one scenario. Times are divided by the model's slowdown factor, if any. The strategies' counters
@@ -67,11 +67,11 @@ pub struct ScenarioResult {
     pub unknown: u64,
     /// The latency from submitting the proposal to receiving the settlement's outcome, in milliseconds. In an open
     /// loop, it is measured from the scheduled start time.
-    pub latency_ms: Latency,
+    pub latency_ms: LatencyPercentiles,
     /// The throughput and latency in each of the measurement's five equal time intervals. Empty for a burst scenario.
     pub parts: Vec<Performance>,
     /// The latency from handing a request to the strategy until the settlement's outcome, excluding the proposal.
-    pub settle_latency_ms: Latency,
+    pub settle_latency_ms: LatencyPercentiles,
     /// Time of a burst from the first request to the last outcome, in seconds.
     pub burst_seconds: f64,
     /// When the last outcome of a burst arrived.
@@ -556,10 +556,10 @@ fn summarize(
     }
 }
 
-fn latency_percentiles(histogram: &Histogram<u64>, slowdown: f64) -> Latency {
+fn latency_percentiles(histogram: &Histogram<u64>, slowdown: f64) -> LatencyPercentiles {
     let at = |quantile: f64| u64_to_f64(histogram.value_at_quantile(quantile)) / 1_000.0 / slowdown;
     let max = if histogram.is_empty() { 0.0 } else { u64_to_f64(histogram.max()) / 1_000.0 / slowdown };
-    Latency { p50: at(0.50), p95: at(0.95), p99: at(0.99), max }
+    LatencyPercentiles { p50: at(0.50), p95: at(0.95), p99: at(0.99), max }
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub enum ScenarioFault {
 
 impl From<Problem> for ScenarioFault {
     fn from(problem: Problem) -> Self {
-        Self::Trade(TradeFault::Problem(problem))
+        Self::Trade(TradeFault::RequestFailed(problem))
     }
 }
 

@@ -41,7 +41,7 @@ fn select_inputs_for_amount(
     let mut shortfall = needed;
     let mut last_selected_id = None;
     while shortfall.is_positive() {
-        let Some(position) = holdings.next_after(view, &owner, last_selected_id)? else {
+        let Some(position) = holdings.next_unspent_after(view, &owner, last_selected_id)? else {
             let available = needed.checked_sub(shortfall).ok_or(Rejection::Overflow { asset })?;
             return Err(Rejection::InsufficientFunds { party, asset, available }.into());
         };

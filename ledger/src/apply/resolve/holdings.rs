@@ -13,7 +13,7 @@ use crate::identifier::{OutputId, Party};
 use crate::view::{LedgerView, LiveOutput, ViewFault};
 
 /// The number of positions that the first read fetches from the state. Most commands need one or two.
-const INITIAL_READ_LIMIT: usize = 16;
+const INITIAL_READ_POSITIONS_MAX: usize = 16;
 
 /// A per-batch cache of the positive positions that commands can spend, by owner and asset.
 #[derive(Default)]
@@ -61,7 +61,7 @@ impl SpendablePositions {
     }
 
     /// Returns the owner's first unspent position whose id is greater than `after`.
-    pub(super) fn next_after(
+    pub(super) fn next_unspent_after(
         &mut self,
         view: &dyn LedgerView,
         owner: &(Party, AssetType),
@@ -88,7 +88,7 @@ impl CachedPositions {
         view: &dyn LedgerView,
         (owner, asset): &(Party, AssetType),
     ) -> Result<(), ViewFault> {
-        let limit = self.loaded_position_count.saturating_mul(2).max(INITIAL_READ_LIMIT);
+        let limit = self.loaded_position_count.saturating_mul(2).max(INITIAL_READ_POSITIONS_MAX);
         let read = view.positions(owner, asset, limit)?;
         self.read_progress = match read.last() {
             Some(last) if read.len() >= limit => ReadProgress::ReadUpTo(last.id),
@@ -172,7 +172,7 @@ mod tests {
         mut after: Option<OutputId>,
     ) -> Vec<u8> {
         let mut found = Vec::new();
-        while let Ok(Some(next)) = holdings.next_after(view, &owner_and_asset(), after) {
+        while let Ok(Some(next)) = holdings.next_unspent_after(view, &owner_and_asset(), after) {
             found.extend(next.id.as_bytes().first());
             after = Some(next.id);
         }
@@ -184,7 +184,7 @@ mod tests {
         let view = view_with_positions((0..100).map(|number| number * 2));
         let mut holdings = SpendablePositions::default();
         holdings.add(position(151));
-        let first = holdings.next_after(&view, &owner_and_asset(), None).ok().flatten().map(|output| output.id);
+        let first = holdings.next_unspent_after(&view, &owner_and_asset(), None).ok().flatten().map(|output| output.id);
         assert_eq!(first, Some(position(0).id));
         holdings.add(position(99));
         let mut expected: Vec<u8> = (0..100).map(|number| number * 2).chain([99, 151]).collect();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
 
 use futures::{Stream, StreamExt, stream};
-use ledger::books::{ChangeEvent, derive_change_events};
+use ledger::books::{BalanceChangeEvent, derive_change_events};
 use ledger::view::LiveOutput;
 use ledger::{OutputId, Party};
 use proto::Problem;
@@ -14,7 +14,7 @@ use state::{BatchRecord, BatchUpdate, StateFault};
 use tokio::sync::OnceCell;
 
 use super::index::{BatchIndex, PartyIndex, parties_of_refund};
-use crate::api::visible::audience;
+use crate::api::visible::transaction_audience;
 use crate::api::{Api, faults};
 
 /// The number of decoded batches that are cached, which covers a second or two under load.
@@ -26,7 +26,7 @@ const CACHED_BYTES_MAX: usize = 128 * 1024 * 1024;
 const READ_AHEAD_BATCHES: usize = 4;
 /// The size limit, in bytes, for deriving a bundle's balance change events directly on the async task. For small
 /// bundles, that is faster than switching to a compute thread.
-const INLINE_BUNDLE_BYTES_MAX: usize = 2_048;
+const INLINE_PROCESSING_BUNDLE_BYTES_MAX: usize = 2_048;
 /// Approximate size of an event in memory.
 const EVENT_BYTES_ESTIMATE: usize = 640;
 
@@ -34,19 +34,19 @@ const EVENT_BYTES_ESTIMATE: usize = 640;
 #[derive(Debug)]
 pub(super) struct DecodedBatch {
     pub(super) update: BatchUpdate,
-    pub(super) index: BatchIndex,
+    pub(super) party_indexes: BatchIndex,
     pub(super) record: Arc<BatchRecord>,
     /// Whether the ledger was private when the batch was decoded.
     pub(super) is_private: bool,
     /// The parties that may see each outcome record. Computed only if a subscriber requests records.
-    pub(super) audiences: OnceCell<Vec<BTreeSet<Party>>>,
+    pub(super) audiences_by_transaction: OnceCell<Vec<BTreeSet<Party>>>,
     /// The batch's balance change events and their index by party, computed when a subscriber first needs them.
-    pub(super) change_events: OnceCell<(Vec<ChangeEvent>, PartyIndex)>,
-    bytes_without_change_events: usize,
+    pub(super) balance_change_events: OnceCell<(Vec<BalanceChangeEvent>, PartyIndex)>,
+    base_memory_bytes: usize,
 }
 
 /// Approximate size of a record and its update in memory, in bytes.
-fn approximate_bytes(record: &BatchRecord, update: &BatchUpdate) -> usize {
+fn estimate_base_memory_bytes(record: &BatchRecord, update: &BatchUpdate) -> usize {
     let allocation_count: usize = update.proposals.iter().map(|(_, allocations)| allocations.len()).sum();
     let outputs = update.created.len() + update.consumed.len() + allocation_count;
     record.bundle.len()
@@ -58,11 +58,11 @@ fn approximate_bytes(record: &BatchRecord, update: &BatchUpdate) -> usize {
 impl DecodedBatch {
     /// Approximate size in memory, in bytes.
     fn estimated_bytes(&self) -> usize {
-        self.bytes_without_change_events
-            + 2 * self.change_events.get().map_or(0, |(events, _)| events.len()) * EVENT_BYTES_ESTIMATE
+        self.base_memory_bytes
+            + 2 * self.balance_change_events.get().map_or(0, |(events, _)| events.len()) * EVENT_BYTES_ESTIMATE
     }
 
-    fn derive_changes(&self) -> (Vec<ChangeEvent>, PartyIndex) {
+    fn derive_balance_change_events(&self) -> (Vec<BalanceChangeEvent>, PartyIndex) {
         let Self { update, record, .. } = self;
         let mut events =
             derive_change_events(&record.records, &update.created, update.consumed.iter().copied(), &update.events);
@@ -82,17 +82,17 @@ type BatchCell = Arc<OnceCell<Arc<DecodedBatch>>>;
 /// A cache of the newest batches that any subscriber has read.
 #[derive(Debug, Default)]
 pub(in crate::api) struct DecodedBatchCache {
-    batches: Mutex<BTreeMap<u64, BatchCell>>,
+    batches_by_number: Mutex<BTreeMap<u64, BatchCell>>,
 }
 
 impl DecodedBatchCache {
     fn get_or_insert_cell(&self, number: u64) -> BatchCell {
-        Arc::clone(self.batches().entry(number).or_default())
+        Arc::clone(self.lock_batches().entry(number).or_default())
     }
 
     /// Drops the oldest batches while there are too many or they take too much memory.
     fn evict_oldest(&self) {
-        let mut batches = self.batches();
+        let mut batches = self.lock_batches();
         let size = |cell: &BatchCell| cell.get().map_or(0, |batch| batch.estimated_bytes());
         let mut bytes: usize = batches.values().map(size).sum();
         while batches.len() > usize::from(CACHED_BATCHES_MAX) || (bytes > CACHED_BYTES_MAX && batches.len() > 1) {
@@ -101,21 +101,21 @@ impl DecodedBatchCache {
         }
     }
 
-    fn batches(&self) -> MutexGuard<'_, BTreeMap<u64, BatchCell>> {
-        self.batches.lock()
+    fn lock_batches(&self) -> MutexGuard<'_, BTreeMap<u64, BatchCell>> {
+        self.batches_by_number.lock()
     }
 }
 
 impl Api {
-    pub(super) async fn compute_change_events(
+    pub(super) async fn compute_balance_change_events(
         &self,
         decoded: &Arc<DecodedBatch>,
-    ) -> Result<(Vec<ChangeEvent>, PartyIndex), Problem> {
-        if decoded.record.bundle.len() <= INLINE_BUNDLE_BYTES_MAX {
-            return Ok(decoded.derive_changes());
+    ) -> Result<(Vec<BalanceChangeEvent>, PartyIndex), Problem> {
+        if decoded.record.bundle.len() <= INLINE_PROCESSING_BUNDLE_BYTES_MAX {
+            return Ok(decoded.derive_balance_change_events());
         }
         let decoded = Arc::clone(decoded);
-        Ok(offload(self.replica()?.compute(), move || decoded.derive_changes()).await)
+        Ok(offload(self.replica()?.compute(), move || decoded.derive_balance_change_events()).await)
     }
 
     pub(super) async fn compute_audiences(&self, decoded: &Arc<DecodedBatch>) -> Result<Vec<BTreeSet<Party>>, Problem> {
@@ -125,7 +125,7 @@ impl Api {
             let (batch, mut counterparties) = (&decoded.record, decoded.update.counterparties());
             let audiences = batch.records.iter().zip(batch.transactions(&limits)?).map(|(record, received)| {
                 let implicit_counterparties = counterparties.remove(&record.sequence).into_iter().flatten();
-                audience(record, &received).chain(implicit_counterparties).collect()
+                transaction_audience(record, &received).chain(implicit_counterparties).collect()
             });
             Ok::<_, StateFault>(audiences.collect())
         });
@@ -160,18 +160,18 @@ impl Api {
         let state = Arc::clone(replica.state());
         let found = offload(replica.compute(), move || {
             let Some(record) = state.batch(number)? else { return Ok(None) };
-            let mut update = state.batch_update_from_record(&record)?;
+            let mut update = state.output_changes_from_batch_record(&record)?;
             let consumed_ids: BTreeSet<OutputId> = update.consumed.iter().map(|(output, _)| output.id).collect();
             update.created.retain(|output| !consumed_ids.contains(&output.id));
             let (index, is_private) = (BatchIndex::new(&update), state.is_private());
             Ok(Some(Arc::new(DecodedBatch {
-                bytes_without_change_events: approximate_bytes(&record, &update),
+                base_memory_bytes: estimate_base_memory_bytes(&record, &update),
                 update,
-                index,
+                party_indexes: index,
                 record,
                 is_private,
-                audiences: OnceCell::new(),
-                change_events: OnceCell::new(),
+                audiences_by_transaction: OnceCell::new(),
+                balance_change_events: OnceCell::new(),
             })))
         });
         found.await.map_err(faults::from_state_fault)?.ok_or_else(|| Problem::position_unavailable(number + 1))

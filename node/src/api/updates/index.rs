@@ -29,7 +29,7 @@ impl PartyIndex {
     }
 
     /// Returns the items that match `filter`, in their original order. `items` must be the list that was indexed.
-    pub(super) fn select<'a, T>(
+    pub(super) fn matching_items<'a, T>(
         &self,
         items: &'a [T],
         filter: &UpdateFilter,
@@ -37,23 +37,22 @@ impl PartyIndex {
         let positions: BTreeSet<usize> = if filter.parties.is_empty() {
             (0..items.len()).collect()
         } else if filter.parties.len() > self.0.len() {
-            let matching_entries = self
-                .0
-                .iter()
-                .filter(|(party, _)| party.map_or(filter.with_unattributed_refunds, |it| filter.parties.contains(&it)));
+            let matching_entries = self.0.iter().filter(|(party, _)| {
+                party.map_or(filter.includes_unattributed_refunds, |it| filter.parties.contains(&it))
+            });
             matching_entries.map(|(_, position)| *position).collect()
         } else {
             let entries_of =
                 |key| self.0[self.0.partition_point(|it| it.0 < key)..].iter().take_while(move |it| it.0 == key);
-            filter.index_keys().flat_map(entries_of).map(|(_, position)| *position).collect()
+            filter.party_index_keys().flat_map(entries_of).map(|(_, position)| *position).collect()
         };
         positions.into_iter().map(|position| &items[position])
     }
 }
 
 impl UpdateFilter {
-    pub(super) fn index_keys(&self) -> impl Iterator<Item = Option<Party>> {
-        self.parties.iter().copied().map(Some).chain(self.with_unattributed_refunds.then_some(None))
+    pub(super) fn party_index_keys(&self) -> impl Iterator<Item = Option<Party>> {
+        self.parties.iter().copied().map(Some).chain(self.includes_unattributed_refunds.then_some(None))
     }
 }
 

@@ -37,7 +37,7 @@ async fn run_prover_until_attested(nodes: &[String], files: &Path, client: &Clie
     let prover = start(nodes, 7, files);
     let newest = wait_until_attested(client).await;
     let metrics = prover.metrics();
-    assert!(metrics.refuted_batch_count == 0 && metrics.faulty_nodes.is_empty(), "{metrics:?}");
+    assert!(metrics.refuted_batch_count == 0 && metrics.faults_by_node_address.is_empty(), "{metrics:?}");
     with_timeout(prover.stop()).await;
     newest
 }

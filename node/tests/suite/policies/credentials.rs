@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ledger::policy::ReadCredential;
-use node::api::Reader;
+use node::api::ReaderIdentity;
 use node::api::updates::UpdateFilter;
 use proto::convert::Consistency::{self, AtLeast, Linearizable, Local};
 use proto::privacy::CredentialRefusal;
@@ -23,12 +23,12 @@ async fn credential(cluster: &TestCluster, keys: &Keys) -> ReadCredential {
     }
 }
 
-async fn authenticate(api: &Api, credential: ReadCredential) -> Result<Reader, Problem> {
+async fn authenticate(api: &Api, credential: ReadCredential) -> Result<ReaderIdentity, Problem> {
     api.authenticate_reader(Peer::WithRole(Role::Client), &[credential.encode().into()]).await
 }
 
 /// Reads Alice's holdings as `reader`, and returns the number of her unspent outputs.
-async fn count_holdings(api: &Api, reader: &Reader, consistency: Consistency) -> Result<usize, Problem> {
+async fn count_holdings(api: &Api, reader: &ReaderIdentity, consistency: Consistency) -> Result<usize, Problem> {
     Ok(api.holdings(reader, party(ALICE), Bytes::new(), 0, consistency).await?.outputs.len())
 }
 
@@ -45,7 +45,8 @@ async fn cached_credentials_waiting_reads_and_open_streams_reveal_nothing_after_
     for next in [21, 22] {
         let old = credential(&cluster, &keys).await;
         let admitted = authenticate(api, old).await.unwrap();
-        let filter = UpdateFilter { from_batch: state.head().batch + 1, with_records: true, ..Default::default() };
+        let filter =
+            UpdateFilter { from_batch: state.head().batch + 1, includes_outcome_records: true, ..Default::default() };
         let mut stream = api.watch_updates(&admitted, filter).await.unwrap();
         let record = keys.issue(&cluster).await;
         let update = with_timeout(stream.recv()).await.unwrap().unwrap().update;
@@ -60,7 +61,7 @@ async fn cached_credentials_waiting_reads_and_open_streams_reveal_nothing_after_
         let ended = with_timeout(stream.recv()).await.unwrap().unwrap_err();
         assert_eq!(
             CredentialRefusal::from_problem(&ended),
-            Some(CredentialRefusal::StreamEnded(update.head.batch + 1))
+            Some(CredentialRefusal::StreamClosedBeforeBatch(update.head.batch + 1))
         );
     }
 }
@@ -82,7 +83,7 @@ async fn read_access_follows_the_current_policy_even_while_a_recovery_is_pending
 
     let read_only = authenticate(api, credential(&cluster, &keys.with_seeds(&[22])).await).await.unwrap();
     let from_batch = cluster.node(1).replica().state().head().batch + 1;
-    let filter = UpdateFilter { from_batch, with_records: true, ..Default::default() };
+    let filter = UpdateFilter { from_batch, includes_outcome_records: true, ..Default::default() };
     let mut stream = api.watch_updates(&read_only, filter).await.unwrap();
     let start = PolicyAction::StartRecovery { attempt: 1, policy: Policy::single(public_key(24)) };
     let record = commit(&cluster, keys.with_seeds(&[23]).policy_change(&cluster, start, &[24]).await).await;

@@ -9,7 +9,7 @@ use ledger::entry::{CertifiedBundle, LogEntry, LogPayload};
 use ledger::policy::Quorum;
 use ledger::{AtomicGroupId, Command, Intent, Limits, Sequence};
 use serde_json::json;
-use validator::PolicyWork;
+use validator::PolicyValidationCost;
 
 use super::*;
 use crate::http::{get_text, post};
@@ -68,8 +68,11 @@ async fn a_bundle_that_was_certified_before_a_rotation_fails_after_it() {
     bodies.iter().for_each(|body| builder.push(Sequence::default(), &[old.sign(body)]));
     let (bundle, set) = (builder.finish(), replica.state().configuration().validators.clone());
     let layout = Arc::new(BundleLayout::read(&bundle, &Limits::V1).unwrap());
-    let certified =
-        replica.validator_pool().certify(bundle.clone().into(), layout, PolicyWork::NONE, &set).await.unwrap();
+    let certified = replica
+        .validator_pool()
+        .certify(bundle.clone().into(), layout, PolicyValidationCost::NONE, &set)
+        .await
+        .unwrap();
     assert!(certified.rejections.is_empty());
 
     old.rotate(&cluster, 21).await;

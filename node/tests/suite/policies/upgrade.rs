@@ -19,7 +19,7 @@ async fn policy_transactions_are_refused_with_advice_until_the_protocol_is_raise
         let problem = submit_groups(&cluster, vec![vec![transaction]]).await.unwrap_err();
         assert!(problem.kind == ProblemKind::Unsupported && problem.message.contains("raise-protocol"), "{problem}");
     }
-    api(&cluster).raise_protocol().await.unwrap();
+    api(&cluster).upgrade_protocol_after_formation().await.unwrap();
     for transaction in transactions {
         commit(&cluster, transaction).await;
     }

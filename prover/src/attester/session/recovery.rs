@@ -24,7 +24,7 @@ use super::{LedgerFollower, SessionEnd};
 use crate::attester::continuity::{self, BatchConfirmation};
 
 /// The initial and maximum backoff between attempts to close a proof gap. Each attempt may download a checkpoint.
-const GAP_RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(900));
+const BACKFILL_BACKOFF_RANGE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(900));
 /// The timeout for listing the archive's contents. Without it, the archive's own retries would block attestations for
 /// many minutes.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ pub(super) struct PruningRecovery {
     pub(super) prefers_archive: bool,
     /// The last batch that this prover has attested. For a new key that replaces an older key, the value comes from the
     /// older key's attestations.
-    pub(super) chain_end_batch: u64,
+    pub(super) last_attested_batch: u64,
     /// If set, the prover does not attest the batches up to and including this batch number.
     pub(super) skip_through_batch: Option<u64>,
     /// The batch numbers of checkpoints that failed to load when the replay was last restored.
@@ -51,7 +51,7 @@ pub(super) struct PruningRecovery {
     /// The error messages from the checkpoint sources and the archive in the last attempt.
     failure_messages: Vec<String>,
     /// The time of the next attempt to close proof gaps after a failed attempt, and the current backoff.
-    pub(super) gap_retry: Option<(Instant, Duration)>,
+    pub(super) backfill_retry_time_and_backoff: Option<(Instant, Duration)>,
 }
 
 impl LedgerFollower {
@@ -59,17 +59,18 @@ impl LedgerFollower {
     /// with the reason if there is none.
     pub(super) async fn recover_from_pruning(&mut self, pruned: &Problem) -> Result<(), SessionEnd> {
         if is_injected(InjectedBug::LateAttestationIgnored) {
-            return Err(SessionEnd::Stuck(pruned.to_string()));
+            return Err(SessionEnd::RestartRequired(pruned.to_string()));
         }
         // Read the proof status again, because an attestation from before a restart can commit late. The prover can
         // then resume from one of its own later checkpoints.
         let status = self.cluster_client.proof_status(Consistency::Linearizable).await?;
         let own_progress = status.prover(&self.options.key.party()).map_or(0, |own_progress| own_progress.last_batch);
-        self.recovery.coverage = self.cluster_client.coverage(Consistency::Linearizable).await?;
+        self.recovery.coverage = self.cluster_client.proof_coverage(Consistency::Linearizable).await?;
         let coverage = &mut self.recovery.coverage;
-        coverage.earliest_evidence_batch = coverage.earliest_evidence_batch.max(pruned.earliest_batch.unwrap_or(0));
-        let (earliest, may_skip) = (coverage.earliest_evidence_batch, coverage.is_tracked || own_progress == 0);
-        let next = own_progress.max(self.recovery.chain_end_batch).max(status.attested_batch) + 1;
+        coverage.earliest_batch_with_evidence =
+            coverage.earliest_batch_with_evidence.max(pruned.earliest_batch.unwrap_or(0));
+        let (earliest, may_skip) = (coverage.earliest_batch_with_evidence, coverage.is_tracked || own_progress == 0);
+        let next = own_progress.max(self.recovery.last_attested_batch).max(status.attested_batch) + 1;
         let before_needed = coverage.first_batch_needing_proof(next) - 1;
         let before_retained = coverage.first_batch_needing_proof(earliest.max(next)) - 1;
         let mut limits = if may_skip { vec![before_needed, before_retained] } else { vec![own_progress] };
@@ -85,7 +86,7 @@ impl LedgerFollower {
             }
         }
         let failures: String = self.recovery.failure_messages.iter().map(|failure| format!(". {failure}")).collect();
-        Err(SessionEnd::Blocked(format!(
+        Err(SessionEnd::HistoryUnavailable(format!(
             "{pruned}. A prover that starts after history was pruned needs a prover checkpoint or the archive. Restart it \
              with --peers or --archive, or download a checkpoint from another prover of this ledger (GET /v1/replay-copy \
              at its HTTP address) and pass --replay-copy FILE{failures}"
@@ -95,7 +96,7 @@ impl LedgerFollower {
     /// Finds a checkpoint at or before `batch` from which a replay can continue, and returns the checkpoint's batch
     /// number.
     pub(super) async fn find_start_checkpoint(&mut self, batch: u64) -> Result<Option<u64>, SessionEnd> {
-        let earliest = self.recovery.coverage.earliest_evidence_batch.max(self.verdicts.earliest_batch);
+        let earliest = self.recovery.coverage.earliest_batch_with_evidence.max(self.verdict_index.earliest_batch);
         let mut local_checkpoint = self.newest_checkpoint_batch(batch)?;
         while local_checkpoint > 0 && self.recovery.unusable_checkpoints.contains(local_checkpoint) {
             local_checkpoint = self.newest_checkpoint_batch(local_checkpoint - 1)?;
@@ -147,7 +148,7 @@ impl LedgerFollower {
                 Err(fault) => self.recovery.failure_messages.push(format!("--replay-copy cannot be used: {fault}")),
             }
         }
-        let file = self.files.download_path();
+        let file = self.directory.download_path();
         for peer in self.dependencies.checkpoint_sources.clone() {
             let import_result = match peer.download(batches.end().saturating_add(1), &file).await {
                 Ok(()) => self.import_checkpoint(file.clone(), batches.clone()).await,
@@ -169,7 +170,7 @@ impl LedgerFollower {
     }
 
     async fn import_checkpoint(&mut self, file: PathBuf, batches: RangeInclusive<u64>) -> std::io::Result<u64> {
-        let files = self.files.clone();
+        let files = self.directory.clone();
         let import = move || files.import_checkpoint_in_range(&file, batches);
         let frontier = if self.dependencies.checks_synchronously {
             import()?
@@ -177,7 +178,7 @@ impl LedgerFollower {
             tokio::task::spawn_blocking(import).await??
         };
         if continuity::confirm_batch(&self.nodes, &frontier).await == BatchConfirmation::Denied {
-            std::fs::remove_file(self.files.checkpoint_path(frontier.batch))?;
+            std::fs::remove_file(self.directory.checkpoint_path(frontier.batch))?;
             return Err(std::io::Error::other("its checkpoint belongs to another history"));
         }
         self.must_reload_checkpoint = true;
@@ -187,16 +188,16 @@ impl LedgerFollower {
     /// Returns the proof gaps that this prover should try to close now. Only gaps before its last proved batch are
     /// included.
     pub(super) fn closable_gaps(&self, coverage: &ProofCoverage) -> BatchSet {
-        let last_proved = coverage.batches_by_prover.get(&self.options.key.party()).and_then(BatchSet::last);
+        let last_proved = coverage.proved_batches_by_prover.get(&self.options.key.party()).and_then(BatchSet::last);
         if self.shared_state.batch_before_gap().is_some()
-            || self.recovery.gap_retry.is_some_and(|(due, _)| Instant::now() < due)
+            || self.recovery.backfill_retry_time_and_backoff.is_some_and(|(due, _)| Instant::now() < due)
         {
             return BatchSet::default();
         }
         // Exclude the batches proved by this key or its predecessor, so that the same prover is not counted twice.
         let keys = self.options.previous_key.into_iter().chain([self.options.key.party()]);
         let earlier_gaps = coverage.proof_gaps.intersection(&(1..=last_proved.unwrap_or(0)).into());
-        keys.filter_map(|key| coverage.batches_by_prover.get(&key))
+        keys.filter_map(|key| coverage.proved_batches_by_prover.get(&key))
             .fold(earlier_gaps, |gaps, proved| gaps.difference(proved))
     }
 
@@ -220,9 +221,11 @@ impl LedgerFollower {
     /// Backs off from closing gaps, so that a gap that cannot be closed does not keep the prover from attesting new
     /// batches.
     pub(super) fn postpone_backfill(&mut self) {
-        let pause =
-            self.recovery.gap_retry.map_or(GAP_RETRY_BACKOFF.0, |(_, pause)| GAP_RETRY_BACKOFF.1.min(2 * pause));
-        self.recovery.gap_retry = Some((Instant::now() + pause, pause));
+        let pause = self
+            .recovery
+            .backfill_retry_time_and_backoff
+            .map_or(BACKFILL_BACKOFF_RANGE.0, |(_, pause)| BACKFILL_BACKOFF_RANGE.1.min(2 * pause));
+        self.recovery.backfill_retry_time_and_backoff = Some((Instant::now() + pause, pause));
     }
 
     /// Streams the archived batches starting at `first`, if the prover has chosen to use the archive and the archive
@@ -246,7 +249,7 @@ fn archived_records(archive: Arc<dyn LogArchive>, first: u64) -> BoxStream<'stat
         // Read in a separate task to avoid a deadlock: the archive serves one read at a time, and the session stops
         // polling this stream while it reads the archive for an attestation.
         let reader = Arc::clone(&archive);
-        let read = seams::tasks::spawn(async move { reader.batches(first).await }).await;
+        let read = seams::tasks::spawn(async move { reader.read_batches_from(first).await }).await;
         let batches = read.map_err(|ended| Problem::new(ProblemKind::Internal, ended.to_string()))??;
         let next = batches.last().map(|record| record.head.batch + 1);
         Ok::<_, Problem>(next.map(|next| (stream::iter(batches).map(Ok), (archive, next))))
@@ -255,7 +258,7 @@ fn archived_records(archive: Arc<dyn LogArchive>, first: u64) -> BoxStream<'stat
 }
 
 pub(super) fn archive_error(reason: &str) -> SessionEnd {
-    SessionEnd::Blocked(format!("the archive cannot be used: {reason}. See docs/runbooks/archive.md"))
+    SessionEnd::HistoryUnavailable(format!("the archive cannot be used: {reason}. See docs/runbooks/archive.md"))
 }
 
 /// Verifies with a Merkle consistency proof that the ledger's log extends `frontier`. The prover must check this

@@ -129,7 +129,7 @@ impl ProvedLedger {
     pub(super) fn configure(&mut self, change: ConfigurationChange) {
         let _tiles =
             self.ledger.commitments.advance(&BatchEffects::default(), self.now, self.replay.frontier().epoch + 1);
-        self.policies.advance(self.now, &[]);
+        self.policies.apply_batch(self.now, &[]);
         if let ConfigurationChange::RaiseProtocol(protocol) = change {
             (self.ledger.protocol, self.policies.clock.elapsed_ms) = (protocol, 0);
         }
@@ -157,7 +157,7 @@ impl ProvedLedger {
 
     fn prove(&mut self, record: &BatchRecord) -> Vec<Chunk> {
         let chunks =
-            collect::chunks_with_limit(&BatchClaims::from_record(record).unwrap(), &self.replay, self.chunk_size);
+            collect::build_chunks_with_limit(&BatchClaims::from_record(record).unwrap(), &self.replay, self.chunk_size);
         assert_eq!(borsh::from_slice::<Vec<Chunk>>(&canonical_bytes(&chunks)).unwrap(), chunks);
         let report = with_prover(|prover| prover.check_batch(&Vec::from_iter(&chunks), &mut self.replay));
         assert_eq!((report.verdict, report.statistics.solver_unknown), (Verdict::Proved, 0));
@@ -166,7 +166,7 @@ impl ProvedLedger {
             assert!(
                 policies.states().eq(self
                     .policies
-                    .states
+                    .states_by_party
                     .iter()
                     .map(|(party, state)| (*party, PolicyState::clone(state))))
             );
@@ -185,8 +185,8 @@ impl ProvedLedger {
                 record,
                 transaction: received.clone(),
                 response_stamp: None,
-                inputs_created_at: Vec::new(),
-                selected_inputs: Vec::new(),
+                input_creation_log_positions: Vec::new(),
+                ledger_selected_inputs: Vec::new(),
             }
         };
         let head =
@@ -212,7 +212,7 @@ impl ProvedLedger {
     }
 
     pub(super) fn policy_id(&self, owner: usize) -> Option<PolicyId> {
-        self.policies.states.get(&party(owner)).map(|state| state.id)
+        self.policies.states_by_party.get(&party(owner)).map(|state| state.id)
     }
 
     /// Returns a unique transaction body that has no inputs, and therefore commits whenever `signers` authorise it.

@@ -62,7 +62,7 @@ impl PolicyGenerator {
     }
 
     fn authorize(&mut self, table: &PolicyTable, body: Body) -> ReceivedTransaction {
-        let authorize = |signer: &Party| match table.states.get(signer).filter(|_| !self.draw_rare_event()) {
+        let authorize = |signer: &Party| match table.states_by_party.get(signer).filter(|_| !self.draw_rare_event()) {
             Some(state) => authorization(&body, *signer, Some(state.id), &self.signers(&state.policy.spend)),
             None => authorization(&body, *signer, None, &[]),
         };
@@ -71,7 +71,7 @@ impl PolicyGenerator {
     }
 
     fn policy_change(&mut self, table: &PolicyTable, party: Party) -> SignedPolicyChange {
-        let state = table.states.get(&party).filter(|_| !self.draw_rare_event());
+        let state = table.states_by_party.get(&party).filter(|_| !self.draw_rare_event());
         let old = state.map_or_else(|| Policy::single(party.into()), |state| state.policy.clone());
         let attempt = state.map_or(0, |state| state.attempts) + u64::from(self.draw_rare_event());
         let kinds = if state.is_some_and(|state| state.pending.is_some()) || self.draw_rare_event() { 5 } else { 2 };
@@ -101,13 +101,14 @@ fn random_histories_with_policies_are_proved() {
         for batch in writer.draw(prop_oneof![histories(), histories_with_commands()]) {
             ledger.now = batch.log_time;
             let (mut expected, mut submissions) = (ledger.policies.clone(), Vec::new());
-            expected.advance(ledger.now, &[]);
+            expected.apply_batch(ledger.now, &[]);
             for submission in batch.submissions {
                 let party = party(writer.draw(0_usize..5));
-                let (change, current) = (writer.policy_change(&expected, party), expected.states.get(&party).cloned());
+                let (change, current) =
+                    (writer.policy_change(&expected, party), expected.states_by_party.get(&party).cloned());
                 if let Ok(state) = PolicyState::after(current.as_deref(), &change, Sequence::default(), expected.clock)
                 {
-                    expected.states.insert(party, state.into());
+                    expected.states_by_party.insert(party, state.into());
                 }
                 submissions.push(vec![ledger.transaction_for_change(change)]);
                 submissions
@@ -173,10 +174,10 @@ fn a_transaction_at_the_signer_and_signature_limits_is_proved_with_five_patterns
     };
     let changes = Vec::from_iter((0..Limits::V1.signers_max).map(change));
     ledger.commit(&changes);
-    let body = ledger.body(ledger.policies.states.keys().copied().collect());
+    let body = ledger.body(ledger.policies.states_by_party.keys().copied().collect());
     let [most, too_many] = [0, 1].map(|extra| {
         let transaction = body.id();
-        let authorizations = ledger.policies.states.iter().enumerate().map(|(index, (party, state))| {
+        let authorizations = ledger.policies.states_by_party.iter().enumerate().map(|(index, (party, state))| {
             let message = authorization_message(&transaction, None, party, &state.id);
             Authorization::Policy {
                 id: state.id,

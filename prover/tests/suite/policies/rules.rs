@@ -52,7 +52,7 @@ fn assert_refuted(ledger: &ProvedLedger, transactions: &[ReceivedTransaction], e
 #[test]
 fn a_stale_key_is_refuted_in_the_same_chunk_the_next_chunk_and_the_next_batch() {
     let mut ledger = ledger_with_multisig_policy();
-    let same_keys = ledger.policy_change(0, Set(ledger.policies.states[&party(0)].policy.clone()), &[20, 21]);
+    let same_keys = ledger.policy_change(0, Set(ledger.policies.states_by_party[&party(0)].policy.clone()), &[20, 21]);
     let (rotation, stale) = (
         ledger.policy_change(0, set_single_key_policy(12), &[20, 21, 12]),
         ledger.spend(0, ledger.policy_id(0), &[10, 11]),

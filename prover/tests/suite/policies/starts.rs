@@ -44,7 +44,7 @@ fn evidence_and_checkpoints_keep_their_encoding_until_policies_are_activated() {
 #[test]
 fn checkpoints_and_partial_snapshots_carry_policies() {
     let (mut ledger, mut bytes) = (ledger_with_rotated_key(), Vec::new());
-    checkpoint::write(&ledger.replay, &mut bytes).unwrap();
+    checkpoint::write_checkpoint(&ledger.replay, &mut bytes).unwrap();
     assert_eq!(InMemoryCheckpoint::from_bytes(&bytes).unwrap().to_bytes(), bytes);
     let checkpoint = ReplayCheckpoint::from_bytes(&bytes).unwrap().restore(identity().cluster, 1).unwrap();
     let partial = Snapshot { whole: false, ..ledger.replay.snapshot().unwrap() };

@@ -108,7 +108,7 @@ impl Machine for ToyMachine {
             match entry.kind {
                 EntryKind::Blank => {}
                 EntryKind::Membership(new) => membership = new,
-                EntryKind::Entry(bytes) => {
+                EntryKind::ApplicationData(bytes) => {
                     response = [b"applied ", &bytes[..bytes.len().min(16)]].concat().into();
                     content.entries.push((entry.id, bytes));
                 }
@@ -143,7 +143,7 @@ impl Machine for ToyMachine {
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, MachineFault> {
         let failing_operation = *self.failing_operation.lock();
         if failing_operation == FailingOperation::BeginRestore {
-            return Err(StorageFault::Stopped.into());
+            return Err(StorageFault::EngineClosed.into());
         }
         let files = manifest.files().iter().map(|file| (file.name().to_owned(), Vec::new())).collect();
         Ok(Box::new(ToySnapshotSink { files, manifest, disk: self.disk.clone(), failing_operation }))
@@ -229,7 +229,7 @@ struct ToySnapshotSink {
 impl SnapshotSink for ToySnapshotSink {
     fn write(&mut self, file: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
         if self.failing_operation == FailingOperation::WritePiece {
-            return Err(StorageFault::Stopped);
+            return Err(StorageFault::EngineClosed);
         }
         let content = self.files.get_mut(file).unwrap();
         assert_eq!(u64::try_from(content.len()).unwrap(), offset, "the sequencer sends in order, each piece once");

@@ -7,12 +7,12 @@ use ledger::certificate::ValidatorSet;
 use seams::Address;
 use tokio::time::Instant;
 
-use super::{Exclusions, InstanceState, MEASUREMENT_INTERVAL, ValidatorInstance, ValidatorRoster};
+use super::{InstanceState, RTT_MEASUREMENT_INTERVAL, ValidatorExclusions, ValidatorInstance, ValidatorRoster};
 
 impl ValidatorRoster {
     pub(in crate::pool) fn mark_outdated(&mut self, instance: &ValidatorInstance, now: Instant) {
         let Some(member) = self.instances.get_mut(instance) else { return };
-        if member.next_upgrade_check_at.replace(now + MEASUREMENT_INTERVAL).is_none() {
+        if member.next_upgrade_check_at.replace(now + RTT_MEASUREMENT_INTERVAL).is_none() {
             let ValidatorInstance { validator, address } = instance;
             tracing::warn!(%validator, %address, "validator does not support signing policies: upgrade it");
         }
@@ -27,11 +27,11 @@ impl ValidatorRoster {
 
     /// Returns the validator instances that are due to be checked again for signing policy support, and schedules their
     /// next check.
-    pub(in crate::pool) fn due_upgrade_checks(&mut self, now: Instant) -> Vec<ValidatorInstance> {
+    pub(in crate::pool) fn take_due_upgrade_checks(&mut self, now: Instant) -> Vec<ValidatorInstance> {
         let mut instances = Vec::new();
         for (instance, member) in self.instances.iter_mut().filter(|(_, member)| member.is_healthy()) {
             if let Some(due) = member.next_upgrade_check_at.as_mut().filter(|due| **due <= now) {
-                *due = now + MEASUREMENT_INTERVAL;
+                *due = now + RTT_MEASUREMENT_INTERVAL;
                 instances.push(instance.clone());
             }
         }
@@ -39,12 +39,12 @@ impl ValidatorRoster {
     }
 
     /// Returns the addresses of the usable validator instances that do not support signing policies.
-    pub(in crate::pool) fn outdated_addresses(&self, set: &ValidatorSet) -> Vec<Address> {
-        let exclusions = Exclusions {
+    pub(in crate::pool) fn outdated_validator_addresses(&self, set: &ValidatorSet) -> Vec<Address> {
+        let exclusions = ValidatorExclusions {
             called_instances: &BTreeSet::new(),
             validators: BTreeSet::new(),
             excludes_standbys: false,
-            excludes_outdated: false,
+            requires_policy_support: false,
         };
         let outdated_instances = self.usable_instances(set, &exclusions).filter(|(_, member)| member.is_outdated());
         outdated_instances.map(|(instance, _)| instance.address.clone()).collect()
@@ -54,11 +54,11 @@ impl ValidatorRoster {
     /// policies.
     pub(in crate::pool) fn needs_outdated_instances(&self, set: &ValidatorSet) -> bool {
         let suffice = |outdated| {
-            let exclusions = Exclusions {
+            let exclusions = ValidatorExclusions {
                 called_instances: &BTreeSet::new(),
                 validators: BTreeSet::new(),
                 excludes_standbys: false,
-                excludes_outdated: outdated,
+                requires_policy_support: outdated,
             };
             let found = self.usable_validator_count(set, &exclusions) + usize::from(set.keys.contains(&self.local_key));
             found >= usize::from(set.required.max(1))

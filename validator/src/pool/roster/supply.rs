@@ -9,7 +9,8 @@ use ledger::certificate::ValidatorSet;
 use tokio::time::Instant;
 
 use super::{
-    Exclusions, InstanceHealth, InstanceState, Lease, MEASUREMENT_INTERVAL, ValidatorInstance, ValidatorRoster,
+    InstanceHealth, InstanceLease, InstanceState, RTT_MEASUREMENT_INTERVAL, ValidatorExclusions, ValidatorInstance,
+    ValidatorRoster,
 };
 use crate::pool::{CertificateAvailability, PoolOptions};
 
@@ -34,13 +35,19 @@ impl ValidatorRoster {
             if self.validator_keys.contains(&instance.validator)
                 && !self.configured_addresses.contains_key(&instance.address)
             {
-                self.instances.entry(instance).or_insert_with(|| InstanceState::new(options, Lease::Standby, now));
+                self.instances
+                    .entry(instance)
+                    .or_insert_with(|| InstanceState::new(options, InstanceLease::Standby, now));
             }
         }
     }
 
     /// Returns the number of distinct validator keys among the usable instances.
-    pub(in crate::pool) fn usable_validator_count(&self, set: &ValidatorSet, excluded: &Exclusions<'_>) -> usize {
+    pub(in crate::pool) fn usable_validator_count(
+        &self,
+        set: &ValidatorSet,
+        excluded: &ValidatorExclusions<'_>,
+    ) -> usize {
         self.usable_instances(set, excluded).map(|(instance, _)| instance.validator).collect::<BTreeSet<_>>().len()
     }
 
@@ -49,7 +56,7 @@ impl ValidatorRoster {
             let responsive_instances = self.instances.iter().filter(|(instance, member)| {
                 (member.is_healthy() || member.is_overloaded)
                     && (with_standbys || !member.is_standby())
-                    && !self.faulty_validators.contains_key(&instance.validator)
+                    && !self.fault_reasons_by_validator.contains_key(&instance.validator)
             });
             let keys: BTreeSet<Party> =
                 responsive_instances.map(|(instance, _)| instance.validator).chain([self.local_key]).collect();
@@ -86,8 +93,8 @@ impl ValidatorRoster {
     }
 
     /// Returns the validator instances that need a health probe, because this node relies on them and they have served
-    /// no bundle since the previous call. Each instance is returned at most once per [`MEASUREMENT_INTERVAL`].
-    pub(in crate::pool) fn due_idle_checks(
+    /// no bundle since the previous call. Each instance is returned at most once per [`RTT_MEASUREMENT_INTERVAL`].
+    pub(in crate::pool) fn take_idle_instances_to_probe(
         &mut self,
         set: &ValidatorSet,
         supply: CertificateAvailability,
@@ -97,11 +104,11 @@ impl ValidatorRoster {
             return Vec::new();
         }
         let standbys = supply == CertificateAvailability::Sufficient;
-        let exclusions = Exclusions {
+        let exclusions = ValidatorExclusions {
             called_instances: &BTreeSet::new(),
             validators: BTreeSet::new(),
             excludes_standbys: standbys,
-            excludes_outdated: false,
+            requires_policy_support: false,
         };
         let mut due_instances: Vec<ValidatorInstance> =
             self.usable_instances(set, &exclusions).map(|(instance, _)| instance.clone()).collect();
@@ -114,11 +121,11 @@ impl ValidatorRoster {
 
 impl InstanceState {
     fn start_idle_check_if_due(&mut self, now: Instant) -> bool {
-        let is_idle =
-            std::mem::replace(&mut self.certified_count_at_last_check, self.certified_count) == self.certified_count;
-        let is_due = is_idle && self.next_measurement_at <= now;
+        let is_idle = std::mem::replace(&mut self.bundle_count_at_last_idle_check, self.certified_bundle_count)
+            == self.certified_bundle_count;
+        let is_due = is_idle && self.next_rtt_measurement_at <= now;
         if is_due {
-            self.next_measurement_at = now + MEASUREMENT_INTERVAL;
+            self.next_rtt_measurement_at = now + RTT_MEASUREMENT_INTERVAL;
         }
         is_due
     }

@@ -139,7 +139,8 @@ impl SharedKeyDesks {
                 break;
             }
         }
-        self.wait_until_pruned(payment, |state| state.pruned_references().1.map_or(0, |it| it.before_batch)).await;
+        self.wait_until_pruned(payment, |state| state.head_and_pruned_references().1.map_or(0, |it| it.before_batch))
+            .await;
 
         let holder = usize::from(!is_cancelled && self.rng.chance(350));
         if holder == 1 {

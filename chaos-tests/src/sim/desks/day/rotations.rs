@@ -44,7 +44,7 @@ pub(super) async fn run(world: &Simulation, options: &SimulationOptions, zone: &
             (tasks.scope(async { shared_key_desks.wallet.client() }).await, PartyFile::new(Trader::Alice.party()));
         shared_key_desks.desks[0].start().await;
         file.keys.push(KeySource::File(Trader::Alice.name().into()));
-        file.marker_secret = Some(client.marker_secret(&Trader::Alice.key()).await.ok()?);
+        file.marker_secret = Some(client.derive_stop_marker_secret(&Trader::Alice.key()).await.ok()?);
         for _ in (0..2).take_while(|_| world.first_violation_at().is_none()) {
             Box::pin(shared_key_desks.rotate_under_load(&client, &mut file, options.injects_faults)).await?;
         }

@@ -211,7 +211,7 @@ impl SharedKeyDesks {
         ));
         let options = FileOptions {
             should_queue: route == SubmissionRoute::QueuedFile,
-            id: Some(self.rng.next_u64()),
+            file_id: Some(self.rng.next_u64()),
             ..FileOptions::default()
         };
         let report = self
@@ -220,7 +220,7 @@ impl SharedKeyDesks {
                 async move {
                     let spooled = engine.spool().receive(stream::iter([Ok::<_, Infallible>(file)])).await.ok()?;
                     engine
-                        .files()
+                        .trade_file_service()
                         .run(caller_for_token(AUTHOR_TOKENS[0]), spooled, options)
                         .await
                         .ok()?
@@ -245,7 +245,9 @@ impl SharedKeyDesks {
         let response = self
             .call(desk, |engine| {
                 let (name, change) = (instruction_name(payment), change.clone());
-                async move { engine.instruction_service().change(&caller_for_token(token_name), name, change).await }
+                async move {
+                    engine.instruction_service().change_instruction(&caller_for_token(token_name), name, change).await
+                }
             })
             .await;
         self.world.record(&TraceEvent::Note(&format!(

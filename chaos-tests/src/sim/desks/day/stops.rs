@@ -152,7 +152,10 @@ impl SharedKeyDesks {
             self.send(desk, self.pick(&SubmissionRoute::ALL), payment).await;
             drop(
                 self.call(desk, |engine| async move {
-                    engine.instruction_service().release_after_restore(&*caller_for_token(ADMINISTRATOR_TOKEN)).await
+                    engine
+                        .instruction_service()
+                        .release_holds_after_restore(&*caller_for_token(ADMINISTRATOR_TOKEN))
+                        .await
                 })
                 .await,
             );

@@ -34,7 +34,7 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(400);
 pub(super) struct NamedCaller(pub(super) &'static str);
 
 impl Caller for NamedCaller {
-    fn record_change(&self, _setting: &str, _value: serde_json::Value) -> Result<(), Problem> {
+    fn record_requested_change(&self, _setting: &str, _value: serde_json::Value) -> Result<(), Problem> {
         Ok(())
     }
 
@@ -48,7 +48,7 @@ impl Caller for NamedCaller {
         self.0
     }
 
-    fn record_start(&self, _index: usize, _instruction: &Instruction) -> Result<(), Problem> {
+    fn record_instruction_start(&self, _index: usize, _instruction: &Instruction) -> Result<(), Problem> {
         Ok(())
     }
 
@@ -68,7 +68,13 @@ impl Caller for NamedCaller {
         Ok(())
     }
 
-    fn record_end(&self, _index: usize, _instruction: &Instruction, _result: Result<TransactionId, &EngineError>) {}
+    fn record_instruction_result(
+        &self,
+        _index: usize,
+        _instruction: &Instruction,
+        _result: Result<TransactionId, &EngineError>,
+    ) {
+    }
 }
 
 /// The simulated desk users of all firms. Clones share the model.
@@ -220,7 +226,12 @@ async fn execute_step(
         day.record_instructions_seen(&*caller, &[day.get(&Visibility::ALL, &name).await?]);
     }
     let InstructionStep::Queue { spec, hold } = step else {
-        return Box::pin(day.change(&caller, name, step.to_change().expect("every other step is a change"))).await;
+        return Box::pin(day.change_instruction(
+            &caller,
+            name,
+            step.to_change().expect("every other step is a change"),
+        ))
+        .await;
     };
     let enqueue = || Box::pin(day.enqueue(&caller, spec.build_request(number, hold)));
     if !sends_twice {

@@ -134,7 +134,7 @@ impl SnapshotSink for SimSnapshotSink {
         Ok(())
     }
 
-    fn prepare(&mut self) -> Result<(), StorageFault> {
+    fn prepare_to_finish(&mut self) -> Result<(), StorageFault> {
         if self.is_verified {
             return Ok(());
         }
@@ -149,7 +149,7 @@ impl SnapshotSink for SimSnapshotSink {
     }
 
     fn finish(mut self: Box<Self>) -> Result<(), StorageFault> {
-        self.prepare()?;
+        self.prepare_to_finish()?;
         let content = self.files.get(CONTENT_FILE).ok_or_else(|| self.storage.snapshot_mismatch("no content"))?;
         let (mut restored, corruption) =
             decode(content).ok_or_else(|| self.storage.snapshot_mismatch("unreadable content"))?;

@@ -39,11 +39,11 @@ impl KvVolume for SimKvStorage {
         Ok(())
     }
 
-    fn read_record(&self) -> Result<Option<Vec<u8>>, StorageFault> {
+    fn read_volume_metadata(&self) -> Result<Option<Vec<u8>>, StorageFault> {
         Ok(self.state().integrity_record.clone())
     }
 
-    fn write_record(&self, content: &[u8]) -> Result<(), StorageFault> {
+    fn write_volume_metadata(&self, content: &[u8]) -> Result<(), StorageFault> {
         self.conditions.check_write(&self.name)?;
         self.state().integrity_record = Some(content.to_vec());
         Ok(())

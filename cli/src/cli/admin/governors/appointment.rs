@@ -7,7 +7,7 @@ use ledger::governance::{GovernanceStatus, Quorum};
 use proto::Problem;
 
 use super::file::{ChangeFile, file_error};
-use super::{SettingsEdit, SubmitArguments, description, prepare, submit};
+use super::{SettingsEdit, SubmitArguments, description, prepare_change_file, submit};
 use crate::cli::endpoints::Endpoints;
 
 /// The progress of appointing the first governors.
@@ -45,9 +45,9 @@ pub(in crate::cli) async fn appoint_first_governors(
             // Build the change in a draft file and then rename it, so that governors never see a half-prepared change.
             let draft = path.with_extension("draft");
             seams::files::remove(&draft).map_err(|fault| file_error(&draft, fault))?;
-            prepare(endpoints, &draft, true, SettingsEdit::AppointGovernors(governors.clone())).await?;
+            prepare_change_file(endpoints, &draft, true, SettingsEdit::AppointGovernors(governors.clone())).await?;
             if certificates != status.settings.validators.required {
-                prepare(endpoints, &draft, true, SettingsEdit::RequireCertificates(certificates)).await?;
+                prepare_change_file(endpoints, &draft, true, SettingsEdit::RequireCertificates(certificates)).await?;
             }
             std::fs::rename(&draft, path).map_err(|fault| file_error(path, fault))?;
             ChangeFile::read(path)?

@@ -24,17 +24,17 @@ use crate::cli::text::CommandOutput;
 const BEGIN_MARKER: &str = "-----BEGIN-SERIATIM-CHANGE-1-----";
 /// The first line of a version 2 change file. This version adds text about ledger privacy, and is used only for private
 /// ledgers.
-const PRIVATE_BEGIN_MARKER: &str = "-----BEGIN-SERIATIM-CHANGE-2-----";
+const PRIVATE_LEDGER_BEGIN_MARKER: &str = "-----BEGIN-SERIATIM-CHANGE-2-----";
 const BEGIN_MARKER_PREFIX: &str = "-----BEGIN-SERIATIM-CHANGE-";
 const DATA_MARKER: &str = "-----SIGNED-DATA-----";
 const END_MARKER: &str = "-----END-SERIATIM-CHANGE-----";
 /// The number of bytes per line of hexadecimal data. Email clients do not rewrap lines of 64 digits.
-const LINE_BYTES: usize = 32;
+const BYTES_PER_HEX_LINE: usize = 32;
 /// The maximum size of a change file, which is several times that of the largest change in UTF-16.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The number of words that an error message quotes when a change file's readable text does not match its signed data.
-const QUOTED_WORD_COUNT: usize = 6;
-const QUOTED_CHARACTERS_MAX: usize = 160;
+const ERROR_EXCERPT_WORDS_MAX: usize = 6;
+const ERROR_EXCERPT_CHARACTERS_MAX: usize = 160;
 
 /// A parsed file that holds a configuration change for governors to sign. Its readable text, structure and existing
 /// signatures have been verified.
@@ -55,7 +55,7 @@ impl ChangeFile {
             Err(fault) if fault.kind() == ErrorKind::NotFound => return Ok(None),
             Err(fault) => return Err(file_error(path, fault)),
             Ok(metadata) if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX => {
-                return Err(file_error(path, NOT_A_CHANGE_FILE));
+                return Err(file_error(path, NOT_A_CHANGE_FILE_MESSAGE));
             }
             Ok(metadata) if metadata.len() == 0 => return Ok(None),
             Ok(_) => {}
@@ -69,8 +69,9 @@ impl ChangeFile {
     }
 
     pub(super) fn text(&self) -> String {
-        let data: Vec<String> = canonical_bytes(&self.signed_change).chunks(LINE_BYTES).map(hex::encode).collect();
-        let begin = if self.signed_change.change.after.is_private { PRIVATE_BEGIN_MARKER } else { BEGIN_MARKER };
+        let data: Vec<String> =
+            canonical_bytes(&self.signed_change).chunks(BYTES_PER_HEX_LINE).map(hex::encode).collect();
+        let begin = if self.signed_change.change.after.is_private { PRIVATE_LEDGER_BEGIN_MARKER } else { BEGIN_MARKER };
         format!("{begin}\n{}\n\n{DATA_MARKER}\n{}\n{END_MARKER}\n", self.description(), data.join("\n"))
     }
 
@@ -87,10 +88,10 @@ impl ChangeFile {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let tokens = split_words(text);
         let Some(begin) = tokens.iter().position(|(_, word)| word.starts_with(BEGIN_MARKER_PREFIX)) else {
-            return Err(NOT_A_CHANGE_FILE.to_owned());
+            return Err(NOT_A_CHANGE_FILE_MESSAGE.to_owned());
         };
         let begin_marker = tokens[begin].1;
-        if ![BEGIN_MARKER, PRIVATE_BEGIN_MARKER].contains(&begin_marker) {
+        if ![BEGIN_MARKER, PRIVATE_LEDGER_BEGIN_MARKER].contains(&begin_marker) {
             return Err(
                 "this binary does not support the file's format version: use the release that prepared the file"
                     .to_owned(),
@@ -133,7 +134,7 @@ impl ChangeFile {
             .map_or(Ok(()), |key| Err(ChangeFault::FalseSignature(*key)))
     }
 
-    pub(super) fn next_command(&self, path: &Path) -> String {
+    pub(super) fn suggested_next_command(&self, path: &Path) -> String {
         match description::missing_signatures(&self.signed_change).as_slice() {
             [] => format!("seriatim admin submit {}", shell::quote_path(path)),
             _ => format!("seriatim admin sign {} --key-file GOVERNOR.key", shell::quote_path(path)),
@@ -141,8 +142,8 @@ impl ChangeFile {
     }
 
     /// Builds the command output, which describes the change and names the next command to run.
-    pub(super) fn output(&self, path: &Path) -> CommandOutput {
-        let (next, missing) = (self.next_command(path), description::missing_signatures(&self.signed_change));
+    pub(super) fn to_command_output(&self, path: &Path) -> CommandOutput {
+        let (next, missing) = (self.suggested_next_command(path), description::missing_signatures(&self.signed_change));
         let still_to_sign: Vec<_> = missing
             .iter()
             .map(
@@ -162,7 +163,8 @@ impl ChangeFile {
     }
 }
 
-const NOT_A_CHANGE_FILE: &str = "not a change file written by `seriatim admin … --prepare`. The file was not modified";
+const NOT_A_CHANGE_FILE_MESSAGE: &str =
+    "not a change file written by `seriatim admin … --prepare`. The file was not modified";
 const CORRUPT_FILE_ADVICE: &str = "get the file again from whoever prepared it";
 const ALTERED_FILE_ADVICE: &str = "the file was altered. Do not sign it, and find out who altered it";
 
@@ -194,13 +196,13 @@ fn check_description(actual: &[(usize, &str)], expected_description: &str, last_
     }
     let quote = |expected_description: Vec<&str>| match expected_description.join(" ") {
         nothing if nothing.is_empty() => "nothing".to_owned(),
-        text => client::quoted_text(&text.chars().take(QUOTED_CHARACTERS_MAX).collect::<String>()),
+        text => client::quoted_text(&text.chars().take(ERROR_EXCERPT_CHARACTERS_MAX).collect::<String>()),
     };
     Err(format!(
         "line {} reads {}, but the signed data means {}: {ALTERED_FILE_ADVICE}",
         actual.get(matching_words).map_or(last_line, |(line, _)| *line),
-        quote(actual[matching_words..].iter().take(QUOTED_WORD_COUNT).map(|(_, word)| *word).collect()),
-        quote(expected[matching_words..].iter().take(QUOTED_WORD_COUNT).copied().collect()),
+        quote(actual[matching_words..].iter().take(ERROR_EXCERPT_WORDS_MAX).map(|(_, word)| *word).collect()),
+        quote(expected[matching_words..].iter().take(ERROR_EXCERPT_WORDS_MAX).copied().collect()),
     ))
 }
 

@@ -27,15 +27,15 @@ const INFO_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// A ledger's current governance status and membership, with the client that read them.
-pub(super) struct LedgerView {
+pub(super) struct GovernanceAndMembership {
     pub(super) client: Client,
     pub(super) status: GovernanceStatus,
     pub(super) cluster: Cluster,
 }
 
-impl LedgerView {
+impl GovernanceAndMembership {
     pub(super) async fn read(endpoints: &Endpoints) -> Result<Self, Problem> {
-        let client = endpoints.client().and_then(|client| Ok(client.connect()?));
+        let client = endpoints.client_builder().and_then(|client| Ok(client.connect()?));
         let client = client.map_err(|fault| Problem::new(ProblemKind::Unreachable, fault.to_string()))?;
         let status = client.governance(Consistency::Linearizable).await.map_err(|problem| {
             let advice = "this node's release does not support governors: upgrade every node, then run `seriatim admin \
@@ -47,7 +47,7 @@ impl LedgerView {
     }
 }
 
-fn access(endpoints: &Endpoints) -> Result<Access, Problem> {
+fn cluster_access(endpoints: &Endpoints) -> Result<Access, Problem> {
     endpoints.access().map_err(|fault| Problem::new(ProblemKind::CertificateRefused, fault.to_string()))
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn fetch_node_key(
     address: Option<&str>,
     supplied_key: Option<Party>,
 ) -> Result<Party, Problem> {
-    let access = &access(endpoints)?;
+    let access = &cluster_access(endpoints)?;
     let member = cluster.members.iter().find(|member| member.node == node);
     let Some(known_address) = address.or(member.map(|member| member.address.as_str())) else {
         return Err(refusal_error(format!(
@@ -155,7 +155,7 @@ async fn fetch_member_infos(
     endpoints: &Endpoints,
     cluster: &Cluster,
 ) -> Result<BTreeMap<u64, wire::ClusterInfo>, Problem> {
-    let access = &access(endpoints)?;
+    let access = &cluster_access(endpoints)?;
     let members = cluster.members.iter().map(|member| &member.address);
     let addresses: BTreeSet<&String> = members.chain(&endpoints.addresses).collect();
     let responses = join_all(addresses.into_iter().map(|address| fetch_cluster_info(access, address))).await;
@@ -186,7 +186,7 @@ fn known_validators(info: &wire::ClusterInfo) -> &[wire::ValidatorStatus] {
     info.validators.as_ref().map_or(&[], |set| &set.known)
 }
 
-fn shortfall_message(node: u64, available: usize, required: u16) -> String {
+fn certificate_shortfall_message(node: u64, available: usize, required: u16) -> String {
     format!(
         "node {node} can obtain only {available} of {required} required validator certificates, so it cannot settle \
          transactions unless other nodes act as standby validators. Start and register a validator (`seriatim \
@@ -211,7 +211,7 @@ pub(super) async fn check_validator_availability(
     loop {
         let infos = fetch_member_infos(endpoints, cluster).await?;
         let Some((info, available)) =
-            infos.values().find_map(|info| Some((info, certificates_if_shortfall_grows(info, change)?)))
+            infos.values().find_map(|info| Some((info, insufficient_certificate_count_after(info, change)?)))
         else {
             if infos.is_empty() {
                 return Err(refusal_error(
@@ -228,7 +228,7 @@ pub(super) async fn check_validator_availability(
         let Some(unreached_validator) =
             known_validators(info).iter().find(|it| it.key.is_empty() && Instant::now() < deadline)
         else {
-            let reason = shortfall_message(info.node, available, after.validators.required);
+            let reason = certificate_shortfall_message(info.node, available, after.validators.required);
             return Err(refusal_error(format!(
                 "the ledger would stop: {reason}. To proceed anyway, pass --allow-stop"
             )));
@@ -246,7 +246,7 @@ pub(super) async fn check_validator_availability(
 
 /// Returns how many validator certificates the node could obtain after `change`, but only if the change leaves the node
 /// further below the required number. Otherwise returns `None`.
-fn certificates_if_shortfall_grows(info: &wire::ClusterInfo, change: &GovernedChange) -> Option<usize> {
+fn insufficient_certificate_count_after(info: &wire::ClusterInfo, change: &GovernedChange) -> Option<usize> {
     let node_key = change.after.voters.get(&info.node)?;
     let count_available =
         |validators: &Quorum| count_available_validators(Some(node_key), known_validators(info), validators);
@@ -263,7 +263,7 @@ pub(in crate::cli::admin) fn certificate_warning(status: &wire::NodeStatus) -> O
     let validators = Quorum::new(u16::try_from(set.required).ok()?, convert::parties("keys", &set.keys).ok()?);
     let available_count = count_available_validators(node_key.first(), &set.known, &validators);
     (available_count < usize::from(validators.required))
-        .then(|| shortfall_message(status.node, available_count, validators.required))
+        .then(|| certificate_shortfall_message(status.node, available_count, validators.required))
 }
 
 /// Checks that enough validators are available for `seriatim admin require-certificates` on a ledger without governors,
@@ -288,7 +288,7 @@ pub(in crate::cli::admin) async fn check_required_certificates(
     {
         return Ok(());
     }
-    let reason = shortfall_message(info.node, available_count, required);
+    let reason = certificate_shortfall_message(info.node, available_count, required);
     let is_node = |key: &Party| cluster.members.iter().any(|member| member.key == Some(*key));
     if set.known.is_empty() && validators.keys.iter().all(is_node) {
         return Err(refusal_error(format!("the ledger would stop: {reason}")));

@@ -15,7 +15,7 @@ use service::settings::MemberList;
 
 use super::edit::{SettingsEdit, admit_node, remove_node};
 use super::file::ChangeFile;
-use super::nodes::{LedgerView, check_validator_availability, fetch_node_key};
+use super::nodes::{GovernanceAndMembership, check_validator_availability, fetch_node_key};
 use super::{refusal_error, risks};
 use crate::cli::endpoints::Endpoints;
 use crate::cli::text::CommandOutput;
@@ -32,14 +32,14 @@ pub(in crate::cli::admin) struct PrepareOptions {
     pub(in crate::cli::admin) allow_stop: bool,
 }
 
-pub(in crate::cli::admin) async fn prepare(
+pub(in crate::cli::admin) async fn prepare_change_file(
     endpoints: &Endpoints,
     path: &Path,
     allow_stop: bool,
     mut edit: SettingsEdit,
 ) -> Result<CommandOutput, Problem> {
     let existing_file = ChangeFile::read_if_present(path)?;
-    let LedgerView { status, cluster, client } = &LedgerView::read(endpoints).await?;
+    let GovernanceAndMembership { status, cluster, client } = &GovernanceAndMembership::read(endpoints).await?;
     if matches!(edit, SettingsEdit::MakePrivate) && matches!(endpoints.tls.identity(), Ok(None)) {
         eprintln!(
             "warning: a private ledger needs TLS. Restart the cluster with certificates first, or `admin submit` will reject this change"
@@ -81,7 +81,7 @@ pub(in crate::cli::admin) async fn prepare(
                 "Nothing was added to {}, because the file or the ledger already contains this change.",
                 path.display()
             );
-            return Ok(file.output(path));
+            return Ok(file.to_command_output(path));
         }
         if !file.signed_change.signatures.is_empty() {
             let reason = "is already signed and cannot be extended: submit it first, or delete it and start again";
@@ -95,7 +95,7 @@ pub(in crate::cli::admin) async fn prepare(
     }
     let file = ChangeFile { ledger_name: cluster.name.clone(), signed_change: change.unsigned() };
     file.write(path)?;
-    Ok(file.output(path))
+    Ok(file.to_command_output(path))
 }
 
 /// Asks a node to validate the change, because only nodes know which node ids have been used. The change is submitted
@@ -180,8 +180,8 @@ fn validate_change(cluster: &Cluster, change: &GovernedChange, edit: &SettingsEd
             member.node
         )));
     }
-    let shared_before = risks::shared_keys(before);
-    if let Some(key) = risks::shared_keys(after).into_iter().find(|key| !shared_before.contains(key)) {
+    let shared_before = risks::reused_governor_keys(before);
+    if let Some(key) = risks::reused_governor_keys(after).into_iter().find(|key| !shared_before.contains(key)) {
         return Err(refusal_error(format!(
             "a governor cannot share the key {key} with a node, validator or prover: create a separate key with \
              `seriatim key FILE`"

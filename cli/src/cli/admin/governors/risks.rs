@@ -21,7 +21,7 @@ pub(super) fn reference_retention_ms(settings: &GovernedSettings) -> Option<u64>
 }
 
 /// Returns the governor keys that a node, validator or prover also uses.
-pub(super) fn shared_keys(settings: &GovernedSettings) -> Vec<Party> {
+pub(super) fn reused_governor_keys(settings: &GovernedSettings) -> Vec<Party> {
     let online = settings.voters.values().chain(&settings.validators.keys).chain(&settings.provers.keys);
     settings.governors.keys.iter().filter(|key| online.clone().any(|other| other == *key)).copied().collect()
 }
@@ -52,8 +52,9 @@ fn governor_warnings(change: &GovernedChange) -> Vec<String> {
             "If one governor's key is lost, no node can be replaced and no backup restored, ever.".to_owned(),
         ),
     ]);
-    risks
-        .extend(shared_keys(&change.after).iter().map(|key| format!("A running process has the governor's key {key}")));
+    risks.extend(
+        reused_governor_keys(&change.after).iter().map(|key| format!("A running process has the governor's key {key}")),
+    );
     risks
 }
 

@@ -27,7 +27,7 @@ pub(in crate::cli::admin) struct SignArguments {
 }
 
 pub(in crate::cli::admin) fn show(path: &Path) -> Result<CommandOutput, Problem> {
-    Ok(ChangeFile::read(path)?.output(path))
+    Ok(ChangeFile::read(path)?.to_command_output(path))
 }
 
 pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOutput, Problem> {
@@ -37,7 +37,7 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
     let signer = key.party();
     if file.signed_change.signatures.contains_key(&signer) {
         eprintln!("{signer} has already signed this change.");
-        return Ok(file.output(path));
+        return Ok(file.to_command_output(path));
     }
     check_signer(&file.signed_change.change, &signer)?;
     if file.signed_change.signatures.len() >= SIGNATURES_MAX {
@@ -61,12 +61,12 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
         Ok(file.text().into_bytes())
     });
     signing_result.map_err(|fault| file_error(path, fault))?;
-    let mut output = file.output(path);
+    let mut output = file.to_command_output(path);
     if is_interactive {
         output.text = format!(
             "{}\n\nNext: {}",
             description::describe_signers(&file.signed_change).join("\n"),
-            file.next_command(path)
+            file.suggested_next_command(path)
         );
     }
     Ok(output)

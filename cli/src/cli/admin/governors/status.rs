@@ -15,13 +15,13 @@ use crate::cli::admin::status::is_repairing;
 use crate::cli::endpoints::{Endpoints, LedgerConnection};
 use crate::cli::text::CommandOutput;
 
-const STOLEN_KEYS_LABEL: &str = "stolen keys that it takes to move others' funds";
+const KEY_COMPROMISE_THRESHOLD_LABEL: &str = "stolen keys that it takes to move others' funds";
 
 /// Builds the governance section of `seriatim admin status`. The JSON has the fields `stolen_keys_needed`,
 /// `governance`, `fingerprint` and `member_steps`.
 pub(in crate::cli::admin) async fn governance_report(endpoints: &Endpoints, node: &wire::NodeStatus) -> CommandOutput {
     let without_settings = |text: String, needed: Option<u16>| CommandOutput {
-        text: format!("{STOLEN_KEYS_LABEL}: {text}"),
+        text: format!("{KEY_COMPROMISE_THRESHOLD_LABEL}: {text}"),
         json: json!({ "stolen_keys_needed": needed, "governance": null, "fingerprint": null, "member_steps": [] }),
     };
     if is_repairing(node) {
@@ -32,7 +32,9 @@ pub(in crate::cli::admin) async fn governance_report(endpoints: &Endpoints, node
         return without_settings(format!("1. To increase this, {advice}"), Some(1));
     }
     match read_local_governance(endpoints).await {
-        Ok(status) => report(&status, &node.members.iter().map(|member| (member.node, member.voter)).collect()),
+        Ok(status) => {
+            format_governance_status(&status, &node.members.iter().map(|member| (member.node, member.voter)).collect())
+        }
         Err(problem) => without_settings(format!("NOT KNOWN ({problem})"), None),
     }
 }
@@ -45,7 +47,7 @@ async fn read_local_governance(endpoints: &Endpoints) -> Result<GovernanceStatus
     Ok(convert::decode_canonical("status", &response.await?.status)?)
 }
 
-pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -> CommandOutput {
+pub(super) fn format_governance_status(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -> CommandOutput {
     let settings = &status.settings;
     let (needed, governors) = (settings.stolen_keys_needed(), &settings.governors);
     let advice = match (governors.required, settings.validators.required) {
@@ -56,7 +58,7 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
         (_, 1) => ". To increase this, prepare `seriatim admin require-certificates 2`",
         _ => "",
     };
-    let mut text = format!("{STOLEN_KEYS_LABEL}: {needed}{advice}");
+    let mut text = format!("{KEY_COMPROMISE_THRESHOLD_LABEL}: {needed}{advice}");
     if settings.has_governors() {
         let (count, required, changes) = (governors.keys.len(), governors.required, status.changes);
         text.push_str(&format!("\ngovernors: {count} keys, {required} must sign; signed changes so far: {changes}"));

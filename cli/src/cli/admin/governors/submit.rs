@@ -9,7 +9,7 @@ use proto::{Problem, wire};
 use serde_json::json;
 
 use super::file::ChangeFile;
-use super::nodes::{LedgerView, check_validator_availability};
+use super::nodes::{GovernanceAndMembership, check_validator_availability};
 use super::status::membership_commands;
 use super::{description, refusal_error};
 use crate::cli::endpoints::{AdminConnection, Endpoints};
@@ -37,7 +37,7 @@ pub(in crate::cli::admin) async fn submit(
         });
         return Err(refusal_error(format!("{fault}{}", missing.collect::<String>())));
     }
-    let LedgerView { client, status, cluster } = LedgerView::read(endpoints).await?;
+    let GovernanceAndMembership { client, status, cluster } = GovernanceAndMembership::read(endpoints).await?;
     // Check the validators only if the change applies to the ledger's current settings. Otherwise, let the node report
     // whether the change is stale or already applied.
     if signed.change.check_binding(&status).is_ok() && !arguments.allow_stop {

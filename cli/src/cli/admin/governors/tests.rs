@@ -271,7 +271,7 @@ fn a_node_counts_itself_and_each_running_validator_once() {
 fn the_status_lists_the_remaining_operator_steps() {
     let mut ledger = governed_status("venue");
     let members = BTreeMap::from([(1, true), (2, false), (7, true)]);
-    let output = status::report(&ledger, &members);
+    let output = status::format_governance_status(&ledger, &members);
     let steps = ["seriatim admin promote 2", "seriatim admin join 3 HOST:PORT", "seriatim admin remove 7"];
     assert_eq!(output.json["member_steps"], serde_json::json!(steps));
     assert!(output.text.starts_with("stolen keys that it takes to move others' funds: 2\n"), "{}", output.text);
@@ -282,7 +282,7 @@ fn the_status_lists_the_remaining_operator_steps() {
 
     ledger.settings.validators.required = 1;
     ledger.incarnation = [8; 16];
-    let output = status::report(&ledger, &members);
+    let output = status::format_governance_status(&ledger, &members);
     assert!(
         output.text.contains("funds: 1. To increase this, prepare `seriatim admin require-certificates 2`"),
         "{}",

@@ -26,10 +26,9 @@ impl ClusterView {
     pub(super) fn json(&self) -> Value {
         let unreachable_member_json =
             |member: &wire::Member| json!({ "node": member.node, "address": member.address, "health": "unreachable" });
-        let nodes = self
-            .members
-            .iter()
-            .map(|it| self.statuses.get(&it.node).map_or_else(|| unreachable_member_json(it), json::node_status));
+        let nodes = self.members.iter().map(|it| {
+            self.statuses_by_node.get(&it.node).map_or_else(|| unreachable_member_json(it), json::node_status)
+        });
         json!({
             "leader": self.leader(),
             "transactions_per_second": self.newest_status().and(self.transaction_rates.back()),
@@ -37,7 +36,7 @@ impl ClusterView {
             "validators": self.newest_status().and_then(|status| status.validators.as_ref()).map(json::validators),
             "backup_batch": self.latest_backup_report().map(|report| report.batch),
             "conditions": self.health_condition_lines(),
-            "events": self.events,
+            "events": self.recent_event_lines,
         })
     }
 
@@ -63,7 +62,7 @@ impl ClusterView {
         format!(
             "{above}\n{}\n\n{below}{}",
             self.node_table(),
-            format_section("Events", self.events.iter().rev().cloned().collect(), "none yet").trim_end()
+            format_section("Events", self.recent_event_lines.iter().rev().cloned().collect(), "none yet").trim_end()
         )
     }
 
@@ -81,7 +80,7 @@ impl ClusterView {
         let newest = self.newest_status().map_or(0, |status| status.applied_index);
         let mut table = vec![["NODE", "ROLE", "HEALTH", "TERM", "LAG", "ADDRESS"].map(str::to_owned).to_vec()];
         for member in &self.members {
-            let [role, health, term, lag] = match self.statuses.get(&member.node) {
+            let [role, health, term, lag] = match self.statuses_by_node.get(&member.node) {
                 Some(it) => {
                     [it.role.clone(), it.health.clone(), it.term.to_string(), (newest - it.applied_index).to_string()]
                 }
@@ -94,12 +93,12 @@ impl ClusterView {
     }
 
     fn latest_backup_report(&self) -> Option<&wire::BackupReport> {
-        self.statuses.values().filter_map(|status| status.backup.as_ref()).min_by_key(|report| report.age_ms)
+        self.statuses_by_node.values().filter_map(|status| status.backup.as_ref()).min_by_key(|report| report.age_ms)
     }
 
     /// Lists each distinct health condition with the processes that report it.
     fn health_condition_lines(&self) -> Vec<String> {
-        let nodes = self.statuses.values().map(|it| (format!("node {}", it.node), &it.health_details));
+        let nodes = self.statuses_by_node.values().map(|it| (format!("node {}", it.node), &it.health_details));
         let provers = self
             .newest_status()
             .into_iter()

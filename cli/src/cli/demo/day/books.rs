@@ -5,15 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::desk_client::DeskClient;
-use super::plan::{DayPlan, FIRMS, HoldingKey, format_amount};
+use super::plan::{DayPlan, FIRMS, FirmAndAssetIndexes, format_amount};
 
 /// Reconciles every firm's balances and account statement. Returns the total number of statement entries, and the
 /// discrepancies.
 pub(super) async fn reconcile(desk: &DeskClient, plan: &DayPlan) -> anyhow::Result<(usize, Vec<String>)> {
     let (instructions, mut problems) = (all_instructions(desk).await?, Vec::new());
-    let mut changes: Vec<(HoldingKey, i128)> = plan.funding_amounts(false).chain(plan.funding_amounts(true)).collect();
+    let mut changes: Vec<(FirmAndAssetIndexes, i128)> =
+        plan.funding_amounts(false).chain(plan.funding_amounts(true)).collect();
     for trade in &plan.trades {
-        let references = trade.references();
+        let references = trade.buyer_and_seller_references();
         match references.each_ref().map(|reference| instructions.get(reference).map(|it| &it["settlement"]["position"]))
         {
             [Some(Value::Null), Some(Value::Null)] => {}

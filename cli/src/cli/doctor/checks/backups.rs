@@ -35,18 +35,18 @@ fn is_running(report: &wire::BackupReport) -> bool {
 
 /// Returns the repository's current contents, and a label for the source of that information.
 fn repository_contents<'a>(inputs: &CheckInputs<'a>) -> Option<(&'a wire::RepositoryReport, &'static str)> {
-    match inputs.repository {
+    match inputs.repository_inspection {
         RepositoryInspection::Readable(contents) => Some((contents, "read from the repository")),
         RepositoryInspection::Unusable(_) => None,
         RepositoryInspection::Inaccessible => {
-            let report = backup_report(inputs.state).filter(|report| is_recent(report))?;
+            let report = backup_report(inputs.cluster_state).filter(|report| is_recent(report))?;
             Some((report.repository.as_ref()?, "reported by the backup process"))
         }
     }
 }
 
 pub(super) fn check_backup(inputs: &CheckInputs<'_>) -> CheckResult {
-    let report = backup_report(inputs.state);
+    let report = backup_report(inputs.cluster_state);
     let mut outcome = CheckResult::new(match report.filter(|report| report.complete_until_ms > 0) {
         Some(report) => {
             let time = UNIX_EPOCH + Duration::from_millis(report.complete_until_ms);
@@ -67,15 +67,15 @@ pub(super) fn check_backup(inputs: &CheckInputs<'_>) -> CheckResult {
             outcome.add_finding(format!("the backup process has not reported for {report_age}"), START_BACKUP_REMEDY);
         }
         Some((_, Some(health))) => {
-            for condition in health.conditions.iter().filter(|it| Check::for_condition(&it.name).is_some()) {
+            for condition in health.conditions.iter().filter(|it| Check::for_health_condition(&it.name).is_some()) {
                 outcome
                     .add_finding(format!("backup process: {}", condition.message), condition_remedy(&condition.name));
             }
         }
     }
     if let Some((contents, _)) = repository_contents(inputs) {
-        check_restore(contents, report.map_or(0, |report| report.batch), &mut outcome);
-    } else if let RepositoryInspection::Unusable(reason) = inputs.repository {
+        check_backup_restorable(contents, report.map_or(0, |report| report.batch), &mut outcome);
+    } else if let RepositoryInspection::Unusable(reason) = inputs.repository_inspection {
         outcome.add_finding(reason, "deploy the directory's current settings, and read the backup process's log");
     } else if outcome.findings.is_empty() {
         outcome.add_finding(
@@ -88,7 +88,7 @@ pub(super) fn check_backup(inputs: &CheckInputs<'_>) -> CheckResult {
 
 /// Checks that the repository has a snapshot and every batch after it. `stored_batch` is the last batch that the backup
 /// process reported storing, so a log that ends earlier has been truncated.
-fn check_restore(contents: &wire::RepositoryReport, stored_batch: u64, outcome: &mut CheckResult) {
+fn check_backup_restorable(contents: &wire::RepositoryReport, stored_batch: u64, outcome: &mut CheckResult) {
     const SNAPSHOT_REMEDY: &str = "stop the backup process, take a snapshot with `seriatim backups run --once`, and start the process \
         again. Check that no lifecycle rule deletes objects (docs/runbooks/object-storage.md)";
     let Some(snapshot) = contents.snapshot_batch else {
@@ -109,7 +109,7 @@ fn check_restore(contents: &wire::RepositoryReport, stored_batch: u64, outcome: 
 }
 
 pub(super) fn check_archive(inputs: &CheckInputs<'_>) -> CheckResult {
-    let state = inputs.state;
+    let state = inputs.cluster_state;
     if state.retains_everything() {
         return CheckResult::new("the nodes retain every batch");
     }
@@ -159,7 +159,7 @@ pub(super) fn check_offline_key(inputs: &CheckInputs<'_>) -> CheckResult {
     if opens(None).unwrap_or(false) {
         return CheckResult::new("the repository is not encrypted, so a restore needs no key");
     }
-    match inputs.offline_key.map(|file| (file.display(), opens(Some(file)))) {
+    match inputs.offline_backup_key_file.map(|file| (file.display(), opens(Some(file)))) {
         None => outcome.add_finding("the offline copy of the backup key was not provided", PROVIDE_KEY_REMEDY),
         Some((_, Err(fault))) => outcome.add_finding(fault.to_string(), PROVIDE_KEY_REMEDY),
         Some((file, Ok(true))) => outcome.summary = format!("{file} opens the repository"),

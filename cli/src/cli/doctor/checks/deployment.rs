@@ -9,8 +9,10 @@ pub(super) fn check_deployment(inputs: &CheckInputs<'_>) -> CheckResult {
     let Some(planned) = inputs.deployment else {
         return CheckResult::new("not compared, because no directory was specified");
     };
-    let (settings, mut outcome) =
-        (&inputs.state.governance.settings, CheckResult::new("compared the ledger with deployment.toml"));
+    let (settings, mut outcome) = (
+        &inputs.cluster_state.governance.settings,
+        CheckResult::new("compared the ledger with deployment.toml"),
+    );
     let history = settings.keep_history_ms.map(Duration::from_millis);
     let is_planned_history = planned.history_retention().is_ok_and(|it| it == history);
     let are_planned_governors = planned.governors().is_ok_and(|it| it.as_ref() == Some(&settings.governors));
@@ -38,9 +40,11 @@ pub(super) fn check_deployment(inputs: &CheckInputs<'_>) -> CheckResult {
     if settings.is_private && !planned.private {
         outcome.add_finding("the ledger is private, which cannot be undone", "run `seriatim init DIRECTORY --private`");
     }
-    for member in inputs.state.members.iter().filter(|it| it.is_voter && !planned.node_ids.contains(&it.node)) {
+    for member in
+        inputs.cluster_state.members.iter().filter(|it| it.is_voter && !planned.node_ids.contains(&it.node_id))
+    {
         outcome.add_finding(
-            format!("node {} is a voter, but is not in deployment.toml", member.node),
+            format!("node {} is a voter, but is not in deployment.toml", member.node_id),
             "remove the node, or pass all ids to `seriatim init DIRECTORY --node-ids IDS`",
         );
     }

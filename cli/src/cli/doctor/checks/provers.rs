@@ -67,14 +67,14 @@ pub(super) fn check_attestation(state: &ClusterState) -> CheckResult {
             );
             continue;
         };
-        for condition in health.conditions.iter().filter(|it| Check::for_condition(&it.name).is_some()) {
+        for condition in health.conditions.iter().filter(|it| Check::for_health_condition(&it.name).is_some()) {
             outcome.add_finding(format!("{prover}: {}", condition.message), condition_remedy(&condition.name));
         }
     }
     outcome
 }
 
-pub(super) fn check_recovery(state: &ClusterState) -> CheckResult {
+pub(super) fn check_prover_recovery_sources(state: &ClusterState) -> CheckResult {
     const RECOVERY_SOURCES_REMEDY: &str =
         "check the prover's --peers and --archive settings (docs/runbooks/archive.md#let-provers-recover)";
     if state.retains_everything() {

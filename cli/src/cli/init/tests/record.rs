@@ -3,7 +3,7 @@
 use ::backup::StorageSettings;
 
 use super::*;
-use deployment::{BACKUP_KEY, OFFLINE_BACKUP_KEY, PROVER_KEY};
+use deployment::{BACKUP_KEY_FILE, OFFLINE_BACKUP_KEY_FILE, PROVER_KEY_FILE};
 
 const PACKAGE_WITH_BUCKET_OPTIONS: &str =
     "--platform package --hosts a,b,c --governors A,B,C --backups s3://bucket/venue";
@@ -86,9 +86,9 @@ fn a_deployment_of_an_earlier_release_changes_only_when_it_opts_in() {
     }
     operator.init("");
     assert!(operator.read("deployment.toml").lines().eq(earlier));
-    fs::write(operator.path(deployment::STORAGE_ENV), "AWS_ENDPOINT=http://storage:9000\n").unwrap();
+    fs::write(operator.path(deployment::STORAGE_ENV_FILE), "AWS_ENDPOINT=http://storage:9000\n").unwrap();
     operator.init("");
-    fs::remove_file(operator.path(deployment::STORAGE_ENV)).unwrap();
+    fs::remove_file(operator.path(deployment::STORAGE_ENV_FILE)).unwrap();
     assert!(has_warning(&operator.init("--node-ids 4,5,6 --backups s3://bucket/2"), "--keep-log forever"));
     assert_eq!(operator.read("hosts/a/units"), "seriatim-node\nseriatim-backups\n");
     let settings = operator.read("hosts/a/backups.env") + &operator.read("hosts/c/prover.toml");
@@ -132,8 +132,8 @@ fn the_backup_key_changes_only_with_its_offline_copy_and_a_new_repository() {
     let operator = TestOperator::new();
     operator.init(PACKAGE_WITH_BUCKET_OPTIONS);
     operator.init("--node-ids 1,2,4");
-    let old = operator.read(BACKUP_KEY);
-    operator.replace_key(BACKUP_KEY);
+    let old = operator.read(BACKUP_KEY_FILE);
+    operator.replace_key(BACKUP_KEY_FILE);
     assert!(operator.init_error("").contains("not the key that encrypts"));
     assert!(
         operator
@@ -141,7 +141,7 @@ fn the_backup_key_changes_only_with_its_offline_copy_and_a_new_repository() {
             .contains("offline copy must change")
     );
     assert!(has_warning(&operator.init("--backups s3://bucket/2"), "has been replaced"));
-    assert_eq!(operator.read(OFFLINE_BACKUP_KEY), operator.read("hosts/a/backup.key"));
+    assert_eq!(operator.read(OFFLINE_BACKUP_KEY_FILE), operator.read("hosts/a/backup.key"));
     operator.init("--backups s3://bucket/corrected --continue-from s3://bucket/venue");
     assert_eq!(operator.read("hosts/a/previous-backup.key"), old);
     operator.assert_has_lines(
@@ -149,9 +149,9 @@ fn the_backup_key_changes_only_with_its_offline_copy_and_a_new_repository() {
         &["SERIATIM_BACKUP_PREVIOUS_KEY_FILE=/etc/seriatim/previous-backup.key"],
     );
 
-    operator.replace_key(OFFLINE_BACKUP_KEY);
+    operator.replace_key(OFFLINE_BACKUP_KEY_FILE);
     assert!(has_warning(&operator.init("--backups s3://bucket/3"), "has been replaced"));
-    assert_eq!(operator.read(OFFLINE_BACKUP_KEY), operator.read(BACKUP_KEY));
+    assert_eq!(operator.read(OFFLINE_BACKUP_KEY_FILE), operator.read(BACKUP_KEY_FILE));
     assert_eq!(fs::read_dir(operator.path("offline/replaced")).unwrap().count(), 2);
     assert!(!operator.read("hosts/a/backups.env").contains("PREVIOUS_KEY"));
 }
@@ -166,7 +166,7 @@ fn outdated_offline_files_are_reported_until_init_can_update_them() {
     assert!(is_reported("--backups s3://bucket/2") && is_reported(""));
     operator.init("");
     assert!(!is_reported(""));
-    operator.replace_key(PROVER_KEY);
+    operator.replace_key(PROVER_KEY_FILE);
     assert!(is_reported(""));
 }
 
@@ -222,7 +222,13 @@ fn a_lost_directory_is_rebuilt_with_its_keys_and_the_operators_settings() {
         let ledger = operator.init(&format!("{line} --backup-env {storage}")).directory.deployment.ledger;
         operator.append(own_file, "# mine\n");
         operator.init("");
-        let files = [BACKUP_KEY, PROVER_KEY, deployment::SECOND_PROVER_KEY, deployment::STORAGE_ENV, "ca.crt"];
+        let files = [
+            BACKUP_KEY_FILE,
+            PROVER_KEY_FILE,
+            deployment::SECOND_PROVER_KEY_FILE,
+            deployment::STORAGE_ENV_FILE,
+            "ca.crt",
+        ];
         let before = files.map(|file| operator.read(file));
         operator.run_without_offline_directory(|| fs::remove_dir_all(operator.path("")).unwrap());
         assert!(operator.init_error(line).contains("--rebuild"));
@@ -237,15 +243,15 @@ fn a_lost_directory_is_rebuilt_with_its_keys_and_the_operators_settings() {
 fn rebuilding_from_an_earlier_release_needs_the_options_and_the_prover_key() {
     let operator = TestOperator::new();
     let line = "--platform package --hosts a,b,c --no-governors --backups /backups";
-    let (ledger, key) = (operator.init(line).directory.deployment.ledger, operator.read(PROVER_KEY));
+    let (ledger, key) = (operator.init(line).directory.deployment.ledger, operator.read(PROVER_KEY_FILE));
     operator.run_without_offline_directory(|| fs::remove_dir_all(operator.path("")).unwrap());
-    fs::remove_dir_all(operator.path(offline::COPIES_DIRECTORY)).unwrap();
+    fs::remove_dir_all(operator.path(offline::OFFLINE_COPIES_DIRECTORY)).unwrap();
     let refusal = |line: &str| operator.rebuild(line).err().unwrap().to_string();
     assert!(refusal(line).contains("full name"));
     let line = format!("{line} --name {ledger}");
     assert!(refusal(&line).contains("copy the deployed key"));
     fs::create_dir_all(operator.path("secrets/keys/prover")).unwrap();
-    seams::files::replace_with_mode(&operator.path(PROVER_KEY), key.as_bytes(), 0o600).unwrap();
+    seams::files::replace_with_mode(&operator.path(PROVER_KEY_FILE), key.as_bytes(), 0o600).unwrap();
     let rebuilt = operator.rebuild(&line).unwrap().directory.deployment;
     assert_eq!((rebuilt.ledger, rebuilt.keep_log, rebuilt.second_prover), (ledger, None, false));
 }

@@ -19,7 +19,7 @@ use ledger::batch::BatchRecord;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::{ClusterId, Party};
 
-use crate::cli::backups::{ArchiveSource, simplify_archive_error};
+use crate::cli::backups::{ArchiveSourceArguments, simplify_archive_error};
 use crate::cli::evidence::read_checkpoint;
 
 const MAGIC: [u8; 17] = *b"seriatim audit 1\n";
@@ -30,7 +30,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug, Args)]
 pub(super) struct ArchiveArguments {
     #[command(flatten)]
-    pub(super) source: ArchiveSource,
+    pub(super) source: ArchiveSourceArguments,
     /// Save the audit's progress to this file as it runs, and resume from the file if it exists
     #[arg(long, value_name = "FILE", requires = "archive", conflicts_with_all = ["save_evidence", "from"])]
     progress_file: Option<PathBuf>,
@@ -42,7 +42,7 @@ pub(super) struct SavedAudit {
     /// The batch of the checkpoint from which the first run started, or 0 if there was no checkpoint.
     pub(super) start_batch: u64,
     provers: Vec<Party>,
-    provers_required: usize,
+    required_prover_count: usize,
     pub(super) progress: AuditProgress,
 }
 
@@ -58,14 +58,20 @@ pub(super) struct ArchiveFindings {
 
 impl SavedAudit {
     pub(super) fn new(start_batch: u64, options: &AuditOptions) -> Self {
-        Self { start_batch, provers: options.provers.clone(), provers_required: options.required, ..Self::default() }
+        Self {
+            start_batch,
+            provers: options.provers.clone(),
+            required_prover_count: options.required,
+            ..Self::default()
+        }
     }
 
     /// Checks that the saved audit results can be reused under `options`. Fails if the saved audit trusted a prover
     /// that is no longer trusted, or required fewer provers.
     pub(super) fn require_valid_for(&self, options: &AuditOptions) -> anyhow::Result<()> {
         ensure!(
-            options.required <= self.provers_required && self.provers.iter().all(|key| options.provers.contains(key)),
+            options.required <= self.required_prover_count
+                && self.provers.iter().all(|key| options.provers.contains(key)),
             "the saved audit trusted other provers, or required fewer: use the same keys, or another --progress-file"
         );
         Ok(())
@@ -79,7 +85,7 @@ impl SavedAudit {
 impl ArchiveArguments {
     /// Loads the saved audit results and replay state from the progress file. Returns `None` if there is no progress
     /// file.
-    pub(super) fn load(&self, cluster: ClusterId) -> anyhow::Result<Option<(SavedAudit, Replay)>> {
+    pub(super) fn load_saved_audit(&self, cluster: ClusterId) -> anyhow::Result<Option<(SavedAudit, Replay)>> {
         let Some(path) = self.progress_file.as_ref().filter(|path| path.exists()) else { return Ok(None) };
         let read = || {
             let (mut file, mut magic) = (BufReader::new(File::open(path)?), [0; MAGIC.len()]);
@@ -94,7 +100,7 @@ impl ArchiveArguments {
     }
 
     /// Runs an audit to completion, periodically saving its progress if a progress file was given.
-    pub(super) async fn run(
+    pub(super) async fn run_audit(
         &self,
         mut audit: ArchiveAudit<'_>,
         mut saved: SavedAudit,
@@ -118,7 +124,7 @@ impl ArchiveArguments {
             {
                 let started_at = Instant::now();
                 saved.progress = audit.progress.clone();
-                save(path, &saved, &audit.replay)
+                save_audit_progress(path, &saved, &audit.replay)
                     .with_context(|| format!("saving the progress to {}", path.display()))?;
                 next_save_at = Instant::now() + SAVE_INTERVAL.max(9 * started_at.elapsed());
             }
@@ -132,10 +138,10 @@ impl ArchiveArguments {
     }
 }
 
-fn save(path: &Path, saved: &SavedAudit, replay: &Replay) -> std::io::Result<()> {
+fn save_audit_progress(path: &Path, saved: &SavedAudit, replay: &Replay) -> std::io::Result<()> {
     seams::files::replace_by(path, 0o600, |file| {
         file.write_all(&canonical_bytes(&(MAGIC, saved, saved.checksum())))?;
-        checkpoint::write(replay, file)
+        checkpoint::write_checkpoint(replay, file)
     })
 }
 

@@ -2,7 +2,7 @@
 
 use client::trust::{Continuity, Trust, TrustUpdate};
 use client::{AuditOptions, AuditReport, ProverRemoval, UnprovedVerdict, quoted_text};
-use json::proofs::batch_ranges;
+use json::proofs::to_batch_range_views;
 use ledger::batch::BatchRecord;
 use ledger::coverage::{BatchSet, ProofCoverage};
 use ledger::governance::{SignedChange, plain_changes};
@@ -26,7 +26,7 @@ pub(super) struct AuditSummary {
     start_batch: u64,
     pub(super) report: AuditReport,
     supplies: Vec<AssetSupply>,
-    findings: CoverageFindings,
+    coverage_findings: CoverageFindings,
 }
 
 /// Information from the nodes and the archive about how completely the history is archived and proved.
@@ -59,7 +59,7 @@ impl AuditSummary {
         match &update {
             None => trusted.assume_no_fork(),
             Some(update) if update.continuity == Continuity::Pruned => {
-                trusted.assume(format!(
+                trusted.add_assumption(format!(
                     "that the ledger extends the previously recorded batch {}, which has been pruned",
                     update.previous.batch
                 ));
@@ -67,7 +67,7 @@ impl AuditSummary {
             Some(_) => {}
         }
         if start_batch > 0 {
-            trusted.assume(match report.audit.attested_batches {
+            trusted.add_assumption(match report.audit.attested_batches {
                 0 => format!(
                     "that the checkpoint is the state after batch {start_batch} (earlier batches were not replayed)"
                 ),
@@ -78,45 +78,58 @@ impl AuditSummary {
             });
         }
         if report.replay.governed_settings().is_none() {
-            trusted
-                .assume("that every configuration change was authorised (the ledger has no governors to sign changes)");
+            trusted.add_assumption(
+                "that every configuration change was authorised (the ledger has no governors to sign changes)",
+            );
         } else if !trusted.has_file() {
-            trusted.assume("that the governors found in the history are genuine (checking them requires a trust file)");
+            trusted.add_assumption(
+                "that the governors found in the history are genuine (checking them requires a trust file)",
+            );
         }
         if supplies.iter().any(AssetSupply::has_unverified_decimals) {
-            trusted.assume("that the node reported the assets' decimals correctly (too few trusted nodes signed them)");
+            trusted.add_assumption(
+                "that the node reported the assets' decimals correctly (too few trusted nodes signed them)",
+            );
         }
         for verdict in report.superseded.iter().filter(|it| it.removal == Some(ProverRemoval::ReportedByNodes)) {
-            trusted.assume(format!(
+            trusted.add_assumption(format!(
                 "that prover {} was removed after the audited range, as the nodes report (checking this requires a trust \
                  file or a longer range)",
                 verdict.prover
             ));
         }
         if let Some(batch) = findings.archive.as_ref().and_then(|archive| archive.resumed_after_batch) {
-            trusted.assume(format!("that the progress file is your own audit up to batch {batch}"));
+            trusted.add_assumption(format!("that the progress file is your own audit up to batch {batch}"));
         }
-        Self { trust_context: trusted, trust_update: update, options, start_batch, report, supplies, findings }
+        Self {
+            trust_context: trusted,
+            trust_update: update,
+            options,
+            start_batch,
+            report,
+            supplies,
+            coverage_findings: findings,
+        }
     }
 
     /// Returns the batches that were acknowledged as unproved, according to either the replayed history or the nodes.
     fn acknowledged_gaps(&self) -> BatchSet {
         gaps_acknowledged_by(&self.report.configuration_changes)
             .intersection(&self.report.unattested_batches)
-            .union(&self.findings.coverage.acknowledged_gaps)
+            .union(&self.coverage_findings.coverage.acknowledged_gaps)
     }
 
     /// Returns a text line and a JSON value for each restore of the ledger. Restores recorded in the archive come
     /// first, followed by any others that governors approved.
-    fn restores(&self) -> Vec<(String, Value)> {
-        let archived_restores = self.findings.archive.as_ref().map_or(&[][..], |archive| &archive.restores);
+    fn describe_ledger_restores(&self) -> Vec<(String, Value)> {
+        let archived_restores = self.coverage_findings.archive.as_ref().map_or(&[][..], |archive| &archive.restores);
         let approved_restore_batches = self
             .report
             .configuration_changes
             .iter()
             .filter_map(|it| Some(SignedChange::of(it.change.as_ref()?)?.change.restored?.head.batch));
         let unarchived_restores = approved_restore_batches
-            .filter(|batch| archived_restores.iter().all(|restore| restore.restored_batch != *batch))
+            .filter(|batch| archived_restores.iter().all(|restore| restore.last_surviving_batch != *batch))
             .map(|batch| {
                 let line = format!(
                     "restored: to batch {batch}; only the previous repository shows which batches that discarded"
@@ -131,16 +144,16 @@ impl AuditSummary {
     }
 
     fn print_coverage(&self) {
-        if let Some(archive) = &self.findings.archive {
+        if let Some(archive) = &self.coverage_findings.archive {
             println!(
                 "archive: {} batches came from the archive, and {} from the nodes",
                 archive.archived_batch_count,
                 self.report.audit.batches - archive.archived_batch_count
             );
         }
-        self.restores().iter().for_each(|(line, _)| println!("{line}"));
+        self.describe_ledger_restores().iter().for_each(|(line, _)| println!("{line}"));
         for (kind, gaps) in
-            [("open gap", &self.findings.coverage.proof_gaps), ("acknowledged", &self.acknowledged_gaps())]
+            [("open gap", &self.coverage_findings.coverage.proof_gaps), ("acknowledged", &self.acknowledged_gaps())]
         {
             if !gaps.is_empty() {
                 println!("UNPROVED: {gaps} ({kind})");
@@ -165,7 +178,7 @@ impl AuditSummary {
             // to skip a disputed batch.
             let advice =
                 " (if earlier provers attested them, list every key with --prover-key, or start later with --from)";
-            let advice = if self.findings.coverage.proof_gaps.is_empty() {
+            let advice = if self.coverage_findings.coverage.proof_gaps.is_empty() {
                 advice
             } else {
                 " (see docs/runbooks/proof-gaps.md)"
@@ -192,7 +205,7 @@ impl AuditSummary {
 
     /// Returns the fraction of transactions whose real-time order was checked against a head that the client signed,
     /// rounded down to four decimal places.
-    fn client_order_checked_fraction(&self) -> f64 {
+    fn real_time_order_check_coverage(&self) -> f64 {
         let scaled = u128::from(self.report.client_ordered_transactions) * 10_000;
         let points = scaled.checked_div(self.report.audit.transactions.into()).unwrap_or(0);
         f64::from(saturating::to_u32(points)) / 10_000.0
@@ -213,7 +226,7 @@ impl AuditSummary {
         let (report, audit, problems) = (&self.report, &self.report.audit, self.problems());
         json!({
             "valid": problems.is_empty(),
-            "ledger": self.trust_context.name(),
+            "ledger": self.trust_context.ledger_name(),
             "begins_behind": self.start_batch,
             "last_batch": self.last_batch(),
             "head": report.head.as_ref().map(|signed| json::head(&signed.head)),
@@ -221,18 +234,18 @@ impl AuditSummary {
             "transactions": audit.transactions,
             "signatures": report.signatures,
             "client_ordered_transactions": report.client_ordered_transactions,
-            "client_ordered_share": self.client_order_checked_fraction(),
+            "client_ordered_share": self.real_time_order_check_coverage(),
             "signed": audit.signed,
             "attestations": audit.attestations,
             "attested_batches": audit.attested_batches,
             "attested_batches_with_signatures": report.batches_attested_with_signatures,
             "attested_transactions": audit.attested_transactions,
             "missing_batches": audit.missing_batches,
-            "gaps": batch_ranges(&self.findings.coverage.proof_gaps),
-            "acknowledged_gaps": batch_ranges(&self.acknowledged_gaps()),
-            "archived_batches": self.findings.archive.as_ref().map(|archive| archive.archived_batch_count),
-            "resumed_after": self.findings.archive.as_ref().and_then(|archive| archive.resumed_after_batch),
-            "restores": self.restores().into_iter().map(|(_, view)| view).collect::<Value>(),
+            "gaps": to_batch_range_views(&self.coverage_findings.coverage.proof_gaps),
+            "acknowledged_gaps": to_batch_range_views(&self.acknowledged_gaps()),
+            "archived_batches": self.coverage_findings.archive.as_ref().map(|archive| archive.archived_batch_count),
+            "resumed_after": self.coverage_findings.archive.as_ref().and_then(|archive| archive.resumed_after_batch),
+            "restores": self.describe_ledger_restores().into_iter().map(|(_, view)| view).collect::<Value>(),
             "refuted": audit.refuted,
             "inconclusive": audit.inconclusive,
             "superseded": report.superseded.iter().map(unproved_verdict_json).collect::<Value>(),
@@ -248,7 +261,7 @@ impl AuditSummary {
     }
 
     pub(super) fn print(&self) {
-        let (name, last) = (quoted_text(self.trust_context.name()), self.last_batch());
+        let (name, last) = (quoted_text(self.trust_context.ledger_name()), self.last_batch());
         let is_verified = self.problems().is_empty();
         println!("{}: ledger {name} up to batch {last}", if is_verified { "verified" } else { "NOT VERIFIED" });
         if let Some((update, trust)) = self.trust_update.as_ref().zip(self.trust()) {
@@ -280,7 +293,7 @@ impl AuditSummary {
              all against the nodes' stamps",
             self.report.client_ordered_transactions,
             audit.transactions,
-            self.client_order_checked_fraction() * 100.0
+            self.real_time_order_check_coverage() * 100.0
         );
         let Some(signed) = &self.report.head else { return };
         println!(

@@ -43,7 +43,7 @@ impl WalletSession {
         if open.is_empty() {
             return Ok(());
         }
-        if !self.json {
+        if !self.is_json_output {
             let name_formatter = NameFormatter::for_assets(
                 &self.client,
                 &self.address_book,
@@ -74,7 +74,7 @@ impl WalletSession {
         // other withdrawals fail.
         for (index, (output, allocation)) in open.into_iter().enumerate() {
             match withdraw(&account, output).await {
-                Ok(()) if self.json => report["allocations"][index]["withdrawn"] = true.into(),
+                Ok(()) if self.is_json_output => report["allocations"][index]["withdrawn"] = true.into(),
                 Ok(()) => println!("withdrew from terms {}", allocation.terms),
                 Err(fault) => failures.push(format!("terms {}: {}", allocation.terms, format_with_causes(&fault))),
             }

@@ -26,11 +26,12 @@ pub(super) async fn find_policy_mismatch(
         // If the wallet has only a founding key and no party file for this ledger, expect the party to have no signing
         // policy.
         let stored_file =
-            files.stored_party_file.clone().filter(|(_, file)| is_for_ledger(file) || !files.is_founding_key());
+            files.stored_party_file.clone().filter(|(_, file)| is_for_ledger(file) || !files.has_founding_key());
         Some(stored_file.map_or_else(|| PartyFile::new(party), |(_, file)| file))
     } else {
-        let named_file =
-            book.name_of(&party).map(|name| load_party_file(&files.path.with_file_name(format!("{name}.party"))));
+        let named_file = book
+            .name_of(&party)
+            .map(|name| load_party_file(&files.primary_key_path.with_file_name(format!("{name}.party"))));
         named_file
             .transpose()?
             .flatten()
@@ -52,11 +53,11 @@ pub(super) async fn find_policy_mismatch(
         checked => checked?,
     }
     file.record_committed_changes(&changes);
-    if file.approved_version() != version {
+    if file.approved_policy_version() != version {
         return Ok(Some(format!(
             "{name} has policy version {version}, but its owner last recorded version {}. Review the changes with `seriatim \
              wallet policy show --history`. If you expected them, record them with `seriatim wallet policy attach`",
-            file.approved_version()
+            file.approved_policy_version()
         )));
     }
     Ok(reactivated_keys_warning(&file, &effective_policy(status)))

@@ -12,22 +12,27 @@ use client::party_file::{UnfinishedChange, write_policy_key};
 use ledger::policy::{ChangeRefusal, PublicKey, SignedPolicyChange};
 use seams::OsEntropy;
 
-use super::super::keyring::{AvailableKey, incarnation};
+use super::super::keyring::{AvailableKey, ledger_incarnation_id};
 use super::super::session::WalletSession;
 
 impl WalletSession {
     /// Generates a key for the change that `build_change` builds, or reuses the key from an earlier or concurrent run
     /// of the same change.
-    pub(super) async fn next_key(
+    pub(super) async fn generate_or_reuse_key(
         &mut self,
         suffix: &str,
         may_resume: bool,
         build_change: impl Fn(PublicKey) -> Result<SignedPolicyChange, ChangeRefusal>,
     ) -> anyhow::Result<AvailableKey> {
-        let (path, incarnation, retired) =
-            (self.keys.party_file_path().await?, incarnation(&self.client), self.keys.fetch_retired_keys().await?);
-        let (label, revision) =
-            (format!("{}{suffix}", self.policy_version() + 1), usize::try_from(self.keys.status.revision())?);
+        let (path, incarnation, retired) = (
+            self.keys.party_file_path().await?,
+            ledger_incarnation_id(&self.client),
+            self.keys.fetch_retired_keys().await?,
+        );
+        let (label, revision) = (
+            format!("{}{suffix}", self.policy_version() + 1),
+            usize::try_from(self.keys.policy_status.revision())?,
+        );
         self.keys.save(&[], None).await?;
         self.keys
             .update_party_file(|file| {

@@ -64,7 +64,7 @@ pub(in crate::cli::wallet) async fn reapply(
         newest.discard_changes_after(retained_count);
         // Discarding the changes makes older keys valid again. Add those keys back to the party file, because they must
         // sign the next rotation.
-        let (policy, founding) = (newest.last_policy(), [files.path.clone(), path.with_extension("key")]);
+        let (policy, founding) = (newest.last_policy(), [files.primary_key_path.clone(), path.with_extension("key")]);
         for key in generated_keys(&path).chain(founding.into_iter().filter_map(|file| AvailableKey::read(file).ok())) {
             if policy.may_read(&key.public_key()) {
                 key.add_to_party_file(&mut newest, &path, &policy);

@@ -15,7 +15,7 @@ use super::{ChangeSummary, RotateArguments};
 
 /// If an interrupted key rotation committed within this number of milliseconds, running `wallet rotate` again counts as
 /// a retry instead of a new rotation.
-const RETRY_WINDOW_MS: u64 = 10 * 60_000;
+const ROTATION_RETRY_PERIOD_MS: u64 = 10 * 60_000;
 
 impl WalletSession {
     pub(in crate::cli::wallet) async fn rotate(&mut self, arguments: RotateArguments) -> anyhow::Result<ExitCode> {
@@ -24,7 +24,7 @@ impl WalletSession {
             !withdraws || self.request_file.is_none(),
             "--withdraw cannot be prepared: run `withdraw` after the rotation"
         );
-        let (status, policy, version) = (self.keys.status.clone(), self.keys.policy(), self.policy_version());
+        let (status, policy, version) = (self.keys.policy_status.clone(), self.keys.policy(), self.policy_version());
         let (keys, mut added_keys) = (policy.keys(), Vec::new());
         let old = match &old_key {
             Some(text) => resolve_key(text, &mut self.keys.available_keys).await.context("--old-key")?,
@@ -38,7 +38,7 @@ impl WalletSession {
             && old_key.is_none()
             && records.last().is_some_and(|last| {
                 self.keys.unfinished_change.as_ref() == Some(&last.signed_change.change)
-                    && self.client.now() < last.log_time.plus_millis(RETRY_WINDOW_MS)
+                    && self.client.now() < last.log_time.plus_millis(ROTATION_RETRY_PERIOD_MS)
             });
         let is_newest = |key: PublicKey| {
             let mut older = records.iter().filter(|record| record.state.id.version < version);
@@ -68,7 +68,7 @@ impl WalletSession {
             }
             // With `--withdraw`, which suggests a key theft, do not reuse the key of an unfinished rotation, because it
             // may be stolen too.
-            (None, _) => add(self.next_key("", !withdraws, build_change).await?),
+            (None, _) => add(self.generate_or_reuse_key("", !withdraws, build_change).await?),
             (Some(text), _)
                 if is_public_key(text) || pkcs11_source(text.as_ref()).is_some() || Path::new(text).exists() =>
             {

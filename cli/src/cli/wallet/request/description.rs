@@ -27,14 +27,14 @@ impl SigningRequest {
     pub(in crate::cli::wallet) fn describe(&self, review: &ReviewContext, path: &Path) -> CommandOutput {
         let formatter = EffectFormatter(
             NameFormatter::with_address_book(&review.address_book)
-                .with_descriptions(self.descriptions.iter().map(|it| it.first.description.clone())),
+                .with_descriptions(self.asset_descriptions.iter().map(|it| it.first.description.clone())),
         );
         let mut effects: Vec<_> = self.bodies().iter().flat_map(|body| formatter.describe_transaction(body)).collect();
         let (party, ledger) = (formatter.0.format_party(&self.party), quoted_text(&self.ledger));
         let mut lines = vec![format!("Request {}\nfor {party} on ledger {ledger}\n", self.fingerprint())];
         let (mut warnings, deadline) = (Vec::new(), self.bodies().iter().map(earliest_expiry).min());
         lines.extend(effects.clone());
-        if let RequestedOperation::Policy(change) = &self.operation {
+        if let RequestedOperation::ChangePolicy(change) = &self.operation {
             let action = action_text(&change.action);
             let roles = change
                 .action
@@ -47,8 +47,8 @@ impl SigningRequest {
             warnings = policy_change_warnings(&self.policy(), change);
         }
         let is_expired = deadline.is_some_and(|deadline| deadline < review.now);
-        let is_outdated = review.is_outdated == Some(true);
-        let has_unverified_decimals = !review.has_verified_decimals && !self.descriptions.is_empty();
+        let is_outdated = review.has_policy_changed == Some(true);
+        let has_unverified_decimals = !review.has_verified_decimals && !self.asset_descriptions.is_empty();
         let conditions = [
             (is_expired, "this request has expired: unless it has already committed, have it prepared again"),
             (
@@ -87,7 +87,7 @@ impl SigningRequest {
             "terms": self.terms().map(json::terms),
             "valid_until": deadline,
             "expired": is_expired,
-            "outdated": review.is_outdated,
+            "outdated": review.has_policy_changed,
             "warnings": warnings,
             "signed_by": self.signers().map(ToString::to_string).collect::<Vec<_>>(),
             "still_to_sign": missing.collect::<Vec<_>>(),
@@ -103,8 +103,8 @@ impl SigningRequest {
                 missing.eligible_keys.iter().map(|key| format!("    {}\n", review.format_key(key))).collect();
             format!("Still to sign: {} of these {} keys\n{keys}", missing.count, missing.role)
         });
-        let is_void =
-            review.is_outdated == Some(true) || self.bodies().iter().any(|body| earliest_expiry(body) < review.now);
+        let is_void = review.has_policy_changed == Some(true)
+            || self.bodies().iter().any(|body| earliest_expiry(body) < review.now);
         let next = if is_void {
             "have it prepared again, unless it has committed".to_owned()
         } else {
@@ -114,7 +114,8 @@ impl SigningRequest {
     }
 
     fn next_command(&self, path: &Path) -> String {
-        let output = if matches!(self.operation, RequestedOperation::Countersign(..)) { " -o ACCEPTANCE" } else { "" };
+        let output =
+            if matches!(self.operation, RequestedOperation::CountersignOffer(..)) { " -o ACCEPTANCE" } else { "" };
         match self.missing_signatures().is_empty() {
             true => format!("seriatim wallet request submit {}{output}", shell::quote_path(path)),
             false => format!("seriatim wallet request sign {} --key KEY", shell::quote_path(path)),

@@ -37,23 +37,24 @@ pub(in crate::cli::wallet) struct SigningRequest {
     pub(in crate::cli::wallet) party: Party,
     /// The party's signing policy, if any, paired with the id of the previous policy. Both are needed to compute the
     /// policy id that the signatures cover.
-    policy: Option<(Option<PolicyId>, Policy)>,
+    policy_with_previous_id: Option<(Option<PolicyId>, Policy)>,
     pub(super) operation: RequestedOperation,
-    /// The signatures collected so far, by key. Each key provides one signature per message in [`Self::messages`].
-    signatures: BTreeMap<PublicKey, Vec<Signature>>,
+    /// The signatures collected so far, by key. Each key provides one signature per message in
+    /// [`Self::messages_to_sign`].
+    signatures_by_key: BTreeMap<PublicKey, Vec<Signature>>,
     #[borsh(skip)]
-    pub(super) descriptions: Vec<SignedDescription>,
+    pub(super) asset_descriptions: Vec<SignedDescription>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(in crate::cli::wallet) enum RequestedOperation {
-    Policy(Box<PolicyChange>),
+    ChangePolicy(Box<PolicyChange>),
     /// One transaction, or an atomic group.
     Transactions(Vec<Body>),
     /// Countersigning a swap offer. Contains the swap transaction and the text of the offer file.
-    Countersign(Box<Body>, String),
+    CountersignOffer(Box<Body>, String),
     /// Completing a swap as the offering party. Contains the swap transaction and the text of the acceptance file.
-    Swap(Box<Body>, String),
+    CompleteSwap(Box<Body>, String),
 }
 
 /// Signatures that a request still needs.
@@ -79,9 +80,15 @@ impl SigningRequest {
             policy = Some((previous, current.clone()));
         }
         let ledger = client.cluster().await?.name.clone();
-        let mut request =
-            Self { ledger, party, policy, operation, signatures: BTreeMap::new(), descriptions: Vec::new() };
-        request.descriptions = client.signed_descriptions(request.assets()).await?;
+        let mut request = Self {
+            ledger,
+            party,
+            policy_with_previous_id: policy,
+            operation,
+            signatures_by_key: BTreeMap::new(),
+            asset_descriptions: Vec::new(),
+        };
+        request.asset_descriptions = client.signed_descriptions(request.assets()).await?;
         request.validate().context("the request cannot be prepared")?;
         Ok(request)
     }
@@ -95,7 +102,8 @@ impl SigningRequest {
         let (version, content) = armor::decode(text, REQUEST_KIND, FORMAT_VERSION).map_err(Error::msg)?;
         let request = match version {
             1 => Self::try_from_slice(&content),
-            _ => borsh::from_slice(&content).map(|(request, descriptions)| Self { descriptions, ..request }),
+            _ => borsh::from_slice(&content)
+                .map(|(request, descriptions)| Self { asset_descriptions: descriptions, ..request }),
         };
         let request = request.context("the file was not written by a wallet")?;
         request.validate().context("the request was altered, so do not sign it, and have it prepared again")?;
@@ -103,9 +111,9 @@ impl SigningRequest {
     }
 
     fn to_text(&self) -> String {
-        match self.descriptions.is_empty() {
+        match self.asset_descriptions.is_empty() {
             true => armor::encode(REQUEST_KIND, 1, &canonical_bytes(self)),
-            false => armor::encode(REQUEST_KIND, FORMAT_VERSION, &canonical_bytes(&(self, &self.descriptions))),
+            false => armor::encode(REQUEST_KIND, FORMAT_VERSION, &canonical_bytes(&(self, &self.asset_descriptions))),
         }
     }
 
@@ -134,15 +142,18 @@ impl SigningRequest {
 
     /// Adds the signatures from another copy of the same request.
     pub(super) fn merge(&mut self, copy: Self) -> anyhow::Result<()> {
-        ensure!(self.messages() == copy.messages(), "the requests differ: all officers must sign copies of one file");
-        self.signatures.extend(copy.signatures);
+        ensure!(
+            self.messages_to_sign() == copy.messages_to_sign(),
+            "the requests differ: all officers must sign copies of one file"
+        );
+        self.signatures_by_key.extend(copy.signatures_by_key);
         Ok(())
     }
 
     fn validate(&self) -> anyhow::Result<()> {
-        let (cluster, messages) = (ClusterId::of_name(&self.ledger), self.messages());
+        let (cluster, messages) = (ClusterId::of_name(&self.ledger), self.messages_to_sign());
         ensure!(!messages.is_empty(), "it is empty");
-        if let RequestedOperation::Policy(change) = &self.operation {
+        if let RequestedOperation::ChangePolicy(change) = &self.operation {
             let is_bound = (change.cluster, change.party, change.previous) == (cluster, self.party, self.policy_id());
             ensure!(is_bound, "its change is for another ledger, party or policy");
             change.action.policy().map_or(Ok(()), Policy::check)?;
@@ -157,12 +168,12 @@ impl SigningRequest {
             check_structure(&unsigned_transaction.into(), &LedgerIdentity { cluster, group: body.group }, &Limits::V1)?;
         }
         let mut undescribed_assets = self.assets();
-        for SignedDescription { first, signatures, .. } in &self.descriptions {
+        for SignedDescription { first, signatures, .. } in &self.asset_descriptions {
             let is_signed = !signatures.is_empty() && signatures.iter().all(|signature| first.is_signed(signature));
             let is_valid = is_signed && first.cluster == cluster && undescribed_assets.remove(&first.description.asset);
             ensure!(is_valid, "its description of {} is not valid for it", first.description.asset);
         }
-        for (key, signatures) in &self.signatures {
+        for (key, signatures) in &self.signatures_by_key {
             let is_valid = self.accepts_signer(key)
                 && signatures.len() == messages.len()
                 && messages.iter().zip(signatures).all(|(message, signature)| key.verifies(message, signature));
@@ -172,28 +183,30 @@ impl SigningRequest {
     }
 
     pub(super) fn policy_id(&self) -> Option<PolicyId> {
-        self.policy.as_ref().map(|(previous, policy)| PolicyId::of(&self.party, *previous, policy))
+        self.policy_with_previous_id.as_ref().map(|(previous, policy)| PolicyId::of(&self.party, *previous, policy))
     }
 
     /// Returns the policy under which the request is signed, or a single-key policy with the founding key if the party
     /// has none.
     pub(super) fn policy(&self) -> Policy {
-        self.policy.as_ref().map_or_else(|| Policy::single(self.party.into()), |(_, policy)| policy.clone())
+        self.policy_with_previous_id
+            .as_ref()
+            .map_or_else(|| Policy::single(self.party.into()), |(_, policy)| policy.clone())
     }
 
     pub(super) fn bodies(&self) -> &[Body] {
         match &self.operation {
-            RequestedOperation::Policy(_) => &[],
+            RequestedOperation::ChangePolicy(_) => &[],
             RequestedOperation::Transactions(bodies) => bodies,
-            RequestedOperation::Countersign(body, _) | RequestedOperation::Swap(body, _) => {
+            RequestedOperation::CountersignOffer(body, _) | RequestedOperation::CompleteSwap(body, _) => {
                 std::slice::from_ref(&**body)
             }
         }
     }
 
     /// The messages that each key signs.
-    fn messages(&self) -> Vec<[u8; 48]> {
-        if let RequestedOperation::Policy(change) = &self.operation {
+    fn messages_to_sign(&self) -> Vec<[u8; 48]> {
+        if let RequestedOperation::ChangePolicy(change) = &self.operation {
             return vec![change.message()];
         }
         let message = |body: &Body| match self.policy_id() {
@@ -205,14 +218,14 @@ impl SigningRequest {
 
     /// Returns a short hash of the signed content, which signers can compare out of band.
     pub(super) fn fingerprint(&self) -> String {
-        let hash = tagged_hash(b"seriatim request", &[self.party.as_bytes(), self.messages().as_flattened()]);
+        let hash = tagged_hash(b"seriatim request", &[self.party.as_bytes(), self.messages_to_sign().as_flattened()]);
         hash[..FINGERPRINT_BYTES].chunks(2).map(hex::encode).collect::<Vec<_>>().join("-")
     }
 
     /// The quorums that must sign, by role.
     fn quorums(&self) -> Vec<(&'static str, Quorum)> {
         let current = self.policy();
-        let RequestedOperation::Policy(change) = &self.operation else { return vec![("spend", current.spend)] };
+        let RequestedOperation::ChangePolicy(change) = &self.operation else { return vec![("spend", current.spend)] };
         let current_keys = current.keys();
         let mut quorums = if matches!(change.action, PolicyAction::StartRecovery { .. }) {
             Vec::from_iter(current.recovery.map(|recovery| ("recovery", recovery.quorum)))
@@ -235,7 +248,7 @@ impl SigningRequest {
     }
 
     pub(super) fn signers(&self) -> impl Iterator<Item = &PublicKey> {
-        self.signatures.keys()
+        self.signatures_by_key.keys()
     }
 
     pub(super) fn missing_signatures(&self) -> Vec<MissingSignatures> {
@@ -278,20 +291,20 @@ impl SigningRequest {
 
     async fn sign(&mut self, key: &AvailableKey) -> anyhow::Result<()> {
         let mut signatures = Vec::new();
-        for message in self.messages() {
+        for message in self.messages_to_sign() {
             signatures.push(key.sign(message).await?);
         }
-        self.signatures.insert(key.public_key(), signatures);
+        self.signatures_by_key.insert(key.public_key(), signatures);
         Ok(())
     }
 
     fn signatures_for_message(&self, member: usize) -> KeySignatures {
-        self.signatures.iter().filter_map(|(key, signatures)| Some((*key, *signatures.get(member)?))).collect()
+        self.signatures_by_key.iter().filter_map(|(key, signatures)| Some((*key, *signatures.get(member)?))).collect()
     }
 
     /// The requested policy change with its signatures; `None` for a transaction.
     pub(in crate::cli::wallet) fn signed_change(&self) -> Option<SignedPolicyChange> {
-        let RequestedOperation::Policy(change) = &self.operation else { return None };
+        let RequestedOperation::ChangePolicy(change) = &self.operation else { return None };
         let mut signed = SignedPolicyChange::from(PolicyChange::clone(change));
         signed.signatures = self.signatures_for_message(0);
         Some(signed)
@@ -332,24 +345,27 @@ mod tests {
         let body = transaction.issue(asset, party, Quantity::new(1)).prepare().unwrap().body().clone();
         let id = PolicyId::of(&party, None, &policy);
         let change = PolicyChange::new(body.cluster, party, Some(id), PolicyAction::Set(policy.clone()));
-        for operation in [RequestedOperation::Transactions(vec![body]), RequestedOperation::Policy(change.into())] {
+        for operation in [RequestedOperation::Transactions(vec![body]), RequestedOperation::ChangePolicy(change.into())]
+        {
             let (ledger, policy) = ("requests".to_owned(), Some((None, policy.clone())));
             let mut request = SigningRequest {
                 ledger,
                 party,
-                policy,
+                policy_with_previous_id: policy,
                 operation,
-                signatures: BTreeMap::new(),
-                descriptions: Vec::new(),
+                signatures_by_key: BTreeMap::new(),
+                asset_descriptions: Vec::new(),
             };
             for asset in request.assets() {
                 let description = AssetDescription { asset, name: "X".parse().unwrap(), decimals: 2 };
                 let first = FirstDescription::new(ClusterId::of_name("requests"), 0, Sequence::new(1), description);
                 request
-                    .descriptions
+                    .asset_descriptions
                     .push(SignedDescription::new(first.clone(), vec![first.sign(founder.signing_key())]));
             }
-            request.signatures.insert(officer.party().into(), vec![officer.signing_key().sign(&request.messages()[0])]);
+            request
+                .signatures_by_key
+                .insert(officer.party().into(), vec![officer.signing_key().sign(&request.messages_to_sign()[0])]);
             assert_eq!(SigningRequest::parse(&request.to_text()).unwrap(), request);
             let (version, content) = armor::decode(&request.to_text(), REQUEST_KIND, FORMAT_VERSION).unwrap();
             for index in 0..content.len() {

@@ -34,13 +34,13 @@ pub(in crate::cli::wallet) struct ReviewContext {
     key_names: BTreeMap<PublicKey, String>,
     pub(super) now: LogTime,
     /// Whether the party's policy has changed since the request was prepared; `None` if that is unknown.
-    pub(super) is_outdated: Option<bool>,
+    pub(super) has_policy_changed: Option<bool>,
     pub(super) has_verified_decimals: bool,
 }
 
 impl ReviewArguments {
     /// Reads the request, and compares it with the party file, the trust file and the ledger, as far as they are available.
-    pub(in crate::cli::wallet) async fn review(
+    pub(in crate::cli::wallet) async fn load_and_check_request(
         &self,
         book: &Path,
         files: Option<&KeyFiles>,
@@ -51,7 +51,7 @@ impl ReviewArguments {
         if let Some((_, file)) = files.and_then(|files| files.stored_party_file.as_ref())
             && (file.party, file.ledger) == (request.party, Some(cluster))
         {
-            review.is_outdated = (policy_version(&file.changes) > version).then_some(true);
+            review.has_policy_changed = (policy_version(&file.changes) > version).then_some(true);
         }
         if let Some(client) = client
             && let Ok(Ok(Some((is_outdated, has_same_decimals)))) =
@@ -61,8 +61,9 @@ impl ReviewArguments {
                 has_same_decimals,
                 "the request's asset descriptions differ from the ledger's: do not sign it, and have it prepared again"
             );
-            (review.is_outdated, review.has_verified_decimals, review.now) = (Some(is_outdated), true, client.now());
-        } else if let Some(path) = self.trust.as_ref().filter(|_| !request.descriptions.is_empty()) {
+            (review.has_policy_changed, review.has_verified_decimals, review.now) =
+                (Some(is_outdated), true, client.now());
+        } else if let Some(path) = self.trust.as_ref().filter(|_| !request.asset_descriptions.is_empty()) {
             let file = TrustFile::open(path)?;
             ensure!(
                 file.trust().cluster() == cluster,
@@ -72,7 +73,7 @@ impl ReviewArguments {
             let nodes = &file.trust().keys().nodes;
             let (trusted, required) = (Vec::from_iter(nodes.keys.iter().copied()), usize::from(nodes.required.max(1)));
             ensure!(
-                request.descriptions.iter().all(|it| it.signers_among(&trusted) >= required),
+                request.asset_descriptions.iter().all(|it| it.signers_among(&trusted) >= required),
                 "the nodes in {} have not signed the request's asset descriptions: update that file, or have the request prepared again",
                 path.display()
             );
@@ -89,7 +90,7 @@ async fn compare_with_ledger(client: &Client, request: &SigningRequest) -> Resul
         return Ok(None);
     }
     let mut is_same = true;
-    for claimed in request.descriptions.iter().map(|signed| &signed.first.description) {
+    for claimed in request.asset_descriptions.iter().map(|signed| &signed.first.description) {
         is_same &= client.description(&claimed.asset, Consistency::Linearizable).await?.as_ref() == Some(claimed);
     }
     Ok(Some((
@@ -104,13 +105,13 @@ impl ReviewContext {
             address_book: AddressBook::load(book)?,
             key_names: key_names::load(book)?.into_iter().map(|(name, key)| (key, name)).collect(),
             now: LogTime::from_unix_millis(std::time::UNIX_EPOCH.elapsed()?.as_millis().try_into()?),
-            is_outdated: None,
+            has_policy_changed: None,
             has_verified_decimals: false,
         })
     }
 
     /// Uses the file path or HSM label of each wallet key as its display name, unless the key already has a name.
-    pub(super) fn name_wallet_keys(&mut self, keys: &[AvailableKey]) {
+    pub(super) fn add_default_key_names(&mut self, keys: &[AvailableKey]) {
         for key in keys {
             let location = key.source.to_string();
             self.key_names

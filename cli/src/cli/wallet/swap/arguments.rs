@@ -20,7 +20,7 @@ pub(in crate::cli::wallet) enum SwapCommand {
         /// Acceptance file written by `countersign`
         acceptance: PathBuf,
         #[command(flatten)]
-        expected: ExpectOption,
+        expected: ExpectedSwapOption,
     },
     /// Print the outcome of a countersigned swap
     Outcome {
@@ -62,7 +62,7 @@ pub(in crate::cli::wallet) struct CountersignArguments {
     #[arg(long, short)]
     pub(super) output: PathBuf,
     #[command(flatten)]
-    pub(super) expected: ExpectOption,
+    pub(super) expected: ExpectedSwapOption,
     /// Refuse an offer that stays valid for longer than this. The offering party signs last, so it can settle or
     /// abandon the swap until the offer expires
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parsers::parse_expiry)]
@@ -72,7 +72,7 @@ pub(in crate::cli::wallet) struct CountersignArguments {
 }
 
 #[derive(Debug, Args)]
-pub(in crate::cli::wallet) struct ExpectOption {
+pub(in crate::cli::wallet) struct ExpectedSwapOption {
     /// Sign only if the swap has this counterparty and these amounts to pay and receive. Without this option, `submit`
     /// signs the swap that this party offered. `countersign` then asks for confirmation in a terminal, and otherwise
     /// only shows the offer

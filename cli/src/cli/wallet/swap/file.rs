@@ -26,7 +26,7 @@ const POLICY_FORMAT_VERSION: u8 = 2;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SignedOffer {
     pub(super) offer: SwapOffer,
-    /// The offering party's signatures over the message that [`Self::message`] returns.
+    /// The offering party's signatures over the message that [`Self::message_to_sign`] returns.
     pub(super) signature: Authorization,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct AcceptedOffer {
 impl SignedOffer {
     /// Returns the message that the offering party signs. The message covers the offer and the party's policy id, if
     /// any.
-    pub(super) fn message(offer: &SwapOffer, policy: Option<PolicyId>) -> [u8; 48] {
+    pub(super) fn message_to_sign(offer: &SwapOffer, policy: Option<PolicyId>) -> [u8; 48] {
         let (tag, policy) = match policy {
             Some(policy) => (b"seriatim offer 2", canonical_bytes(&policy)),
             None => (b"seriatim offer..", Vec::new()),
@@ -90,10 +90,10 @@ impl SignedOffer {
         let offer = SwapOffer::decode(&offer)?;
         let is_signed = match &signature {
             Authorization::FoundingKey(signature) => {
-                PublicKey::from(offer.party()).verifies(&Self::message(&offer, None), signature)
+                PublicKey::from(offer.party()).verifies(&Self::message_to_sign(&offer, None), signature)
             }
             Authorization::Policy { id, signatures } => {
-                let message = Self::message(&offer, Some(*id));
+                let message = Self::message_to_sign(&offer, Some(*id));
                 !signatures.is_empty() && signatures.iter().all(|(key, signature)| key.verifies(&message, signature))
             }
         };
@@ -187,7 +187,8 @@ mod tests {
         let terms = Terms { legs: vec![leg(&alice, &bob), leg(&bob, &alice)], nonce: 1 };
         let offer = SwapOffer::new(&context, terms, SwapShare::new(alice.party(), [], Vec::new())).unwrap();
         let read = |key: &Key| {
-            let signature = Authorization::FoundingKey(key.signing_key().sign(&SignedOffer::message(&offer, None)));
+            let signature =
+                Authorization::FoundingKey(key.signing_key().sign(&SignedOffer::message_to_sign(&offer, None)));
             SignedOffer::parse(&SignedOffer { offer: offer.clone(), signature }.to_text()).map(|signed| signed.offer)
         };
         assert_eq!(read(&alice).unwrap(), offer);

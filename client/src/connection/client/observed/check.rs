@@ -25,11 +25,11 @@ const DISTRUST_DURATION: Duration = Duration::from_secs(600);
 /// The history that the client expects to find in a node's log. It is copied from [`HeadState`] before the node is
 /// queried.
 struct ExpectedHistory {
-    acknowledged_size: Sequence,
+    acknowledged_log_size: Sequence,
     confirmed_head: Option<SeenHead>,
     rejected_head: Option<HeadObservation>,
     unchecked_head: Option<HeadObservation>,
-    distrusted_source: Option<usize>,
+    distrusted_endpoint_index: Option<usize>,
 }
 
 /// How a node's log compares with the client's observations.
@@ -43,7 +43,7 @@ enum LogComparison {
 }
 
 struct NodeLogCheck {
-    latest: HeadObservation,
+    latest_head: HeadObservation,
     comparison: LogComparison,
 }
 
@@ -53,16 +53,23 @@ impl Client {
     pub(super) async fn check_heads(&self, heads: &ObservedHeads, deadline: Instant) -> Result<(), Problem> {
         let expected = {
             let state = heads.lock();
-            let HeadState { acknowledged_size, confirmed_head, rejected_head, unchecked_head, .. } = *state;
-            ExpectedHistory {
-                acknowledged_size,
+            let HeadState {
+                acknowledged_log_size: acknowledged_size,
                 confirmed_head,
                 rejected_head,
                 unchecked_head,
-                distrusted_source: state.distrusted_source(),
+                ..
+            } = *state;
+            ExpectedHistory {
+                acknowledged_log_size: acknowledged_size,
+                confirmed_head,
+                rejected_head,
+                unchecked_head,
+                distrusted_endpoint_index: state.distrusted_endpoint_index(),
             }
         };
-        let NodeLogCheck { latest, comparison } = self.check_node_logs_with_retries(&expected, deadline).await?;
+        let NodeLogCheck { latest_head: latest, comparison } =
+            self.check_node_logs_with_retries(&expected, deadline).await?;
         let mut state = heads.lock();
         let message = match comparison {
             LogComparison::Consistent => {
@@ -77,13 +84,14 @@ impl Client {
                  ledger, then restart the client"
             ),
             LogComparison::MissingReportedHistory { size, source } => {
-                state.reset_to_head(latest, source.filter(|source| *source != latest.source));
+                state.reset_to_head(latest, source.filter(|source| *source != latest.source_endpoint_index));
                 drop(state);
-                let position = self.current_endpoint_position();
-                if source.is_none_or(|source| source == self.table_index(position)) {
+                let position = self.endpoint_cursor();
+                if source.is_none_or(|source| source == self.endpoint_table_index(position)) {
                     self.fail_over_from(position);
                 }
-                let node = source.map_or_else(|| "a node".to_owned(), |source| self.shared.endpoint_table.name(source));
+                let node = source
+                    .map_or_else(|| "a node".to_owned(), |source| self.inner.endpoint_table.endpoint_name(source));
                 format!(
                     "the ledger does not contain the log of size {size} that {node} reported, so either the ledger was \
                      restored from a backup or that node is faulty. Compare your latest outcomes with the ledger, and tell \
@@ -103,7 +111,7 @@ impl Client {
         let mut rounds = 0;
         while Instant::now() < deadline {
             if let Some(log) =
-                self.check_node_logs(expected, deadline.min(Instant::now() + self.response_wait_max())).await
+                self.check_node_logs(expected, deadline.min(Instant::now() + self.node_response_timeout())).await
             {
                 return Ok(log);
             }
@@ -124,15 +132,20 @@ impl Client {
     /// no other node responds.
     async fn check_node_logs(&self, expected: &ExpectedHistory, deadline: Instant) -> Option<NodeLogCheck> {
         let query = |position| timeout_at(deadline, self.query_node_log(position, expected, deadline));
-        let mut queries: FuturesUnordered<_> = (0..self.shared.endpoints.len()).map(query).collect();
-        let suspects = [expected.rejected_head.map(|rejected_head| rejected_head.source), expected.distrusted_source];
+        let mut queries: FuturesUnordered<_> = (0..self.inner.endpoint_indices.len()).map(query).collect();
+        let suspects = [
+            expected.rejected_head.map(|rejected_head| rejected_head.source_endpoint_index),
+            expected.distrusted_endpoint_index,
+        ];
         let rank = |log: &NodeLogCheck| {
             let severity = match log.comparison {
                 LogComparison::Consistent => 0,
-                LogComparison::MissingReportedHistory { source, .. } => 1 + u8::from(source == Some(log.latest.source)),
+                LogComparison::MissingReportedHistory { source, .. } => {
+                    1 + u8::from(source == Some(log.latest_head.source_endpoint_index))
+                }
                 LogComparison::MissingConfirmedHead { .. } => 3,
             };
-            (suspects.contains(&Some(log.latest.source)), severity)
+            (suspects.contains(&Some(log.latest_head.source_endpoint_index)), severity)
         };
         let mut logs = Vec::new();
         while let Some(response) = queries.next().await {
@@ -156,8 +169,12 @@ impl Client {
         let signed: SignedHead =
             convert::decode_canonical("signed_head", &node.get_head(request).await.ok()?.signed_head).ok()?;
         let head = SeenHead { size: signed.head.size, log_root: signed.head.log_root };
-        let latest = HeadObservation { head, source: self.table_index(position), observed_at: Instant::now() };
-        Some(NodeLogCheck { latest, comparison: expected.compare(&*node, head).await? })
+        let latest = HeadObservation {
+            head,
+            source_endpoint_index: self.endpoint_table_index(position),
+            observed_at: Instant::now(),
+        };
+        Some(NodeLogCheck { latest_head: latest, comparison: expected.compare(&*node, head).await? })
     }
 }
 
@@ -169,13 +186,15 @@ impl ExpectedHistory {
         {
             return Some(LogComparison::MissingConfirmedHead { size: confirmed_head.size });
         }
-        for HeadObservation { head, source, .. } in self.rejected_head.into_iter().chain(self.unchecked_head) {
+        for HeadObservation { head, source_endpoint_index: source, .. } in
+            self.rejected_head.into_iter().chain(self.unchecked_head)
+        {
             if is_head_missing(node, current, head).await? {
                 return Some(LogComparison::MissingReportedHistory { size: head.size, source: Some(source) });
             }
         }
-        if current.size < self.acknowledged_size {
-            return Some(LogComparison::MissingReportedHistory { size: self.acknowledged_size, source: None });
+        if current.size < self.acknowledged_log_size {
+            return Some(LogComparison::MissingReportedHistory { size: self.acknowledged_log_size, source: None });
         }
         Some(LogComparison::Consistent)
     }
@@ -187,19 +206,19 @@ impl HeadState {
     fn record_successful_check(&mut self, checked: &ExpectedHistory, current: HeadObservation) {
         if let Some(rejected_head) = checked.rejected_head {
             self.rejected_head = None;
-            self.chosen_heads.retain(|chosen| chosen.head != rejected_head.head);
+            self.recently_signed_heads.retain(|chosen| chosen.head != rejected_head.head);
         }
         if checked.unchecked_head.is_some() {
             self.unchecked_head = None;
         }
-        self.latest = self.latest.filter(|latest| latest.head.size > current.head.size).or(Some(current));
+        self.latest_head = self.latest_head.filter(|latest| latest.head.size > current.head.size).or(Some(current));
     }
 
     /// Resets the observed history to `current`, discarding all heads that a faulty node may have reported.
     fn reset_to_head(&mut self, current: HeadObservation, faulty: Option<usize>) {
-        (self.latest, self.acknowledged_size) = (Some(current), current.head.size);
+        (self.latest_head, self.acknowledged_log_size) = (Some(current), current.head.size);
         (self.rejected_head, self.unchecked_head) = (None, None);
-        self.chosen_heads.clear();
+        self.recently_signed_heads.clear();
         self.distrusted_endpoint =
             faulty.map(|source| (source, Instant::now() + DISTRUST_DURATION)).or(self.distrusted_endpoint);
     }

@@ -28,14 +28,14 @@ const MERGE_THRESHOLD: usize = 3 * SPLIT_OUTPUTS_MAX;
 
 impl Engine {
     pub(super) fn conceals_balance(&self) -> bool {
-        matches!(self.selector, InputSelector::Shards { .. }) && self.sender.client.conceals_balances()
+        matches!(self.selector, InputSelector::EqualShards { .. }) && self.sender.client.conceals_balances()
     }
 
     /// Returns whether a queue's first request must be paid from a position of the exact amount, with no change output.
     pub(super) fn pays_without_change(&self, id: QueueId) -> bool {
         let reservation = self.queues.get(&id).and_then(|queue| queue.waiting_requests.front()?.reservation_request());
         self.conceals_balance()
-            || (matches!(self.selector, InputSelector::Shards { .. })
+            || (matches!(self.selector, InputSelector::EqualShards { .. })
                 && reservation.is_some_and(|(reservation, _)| reservation.claim_mode != ClaimMode::Unrestricted))
     }
 
@@ -57,8 +57,8 @@ impl Engine {
         next_batch_amount: Quantity,
         next_batch_size: usize,
     ) {
-        let InputSelector::Shards { target_count: target } = self.selector else { return };
-        if self.maintenance_in_flight.contains_key(&asset) {
+        let InputSelector::EqualShards { target_shard_count: target } = self.selector else { return };
+        if self.assets_under_maintenance.contains_key(&asset) {
             return;
         }
         let funds = self.funds.lock();
@@ -85,7 +85,8 @@ impl Engine {
         claim = skip_overflowing(claim.into_iter().chain(surplus_positions)).collect();
 
         let (mut rest, mut split_outputs) = (total_quantity(&claim), Vec::new());
-        for amount in std::iter::once(next_batch_amount).chain(self.predict_later_payments(id, asset, next_batch_size))
+        for amount in
+            std::iter::once(next_batch_amount).chain(self.predict_later_batch_amounts(id, asset, next_batch_size))
         {
             if amount > rest {
                 break;
@@ -120,7 +121,7 @@ impl Engine {
 
     /// Predicts the amounts that the queue's later transactions will pay, excluding its next transaction. A wrong
     /// prediction only costs an extra split transaction.
-    fn predict_later_payments(&self, id: QueueId, asset: AssetType, next_batch_size: usize) -> Vec<Quantity> {
+    fn predict_later_batch_amounts(&self, id: QueueId, asset: AssetType, next_batch_size: usize) -> Vec<Quantity> {
         let waiting_requests =
             self.queues.get(&id).into_iter().flat_map(|queue| &queue.waiting_requests).take(LOOKAHEAD_REQUESTS_MAX);
         let amount_of = |needs: &[(AssetType, Quantity)]| match needs {

@@ -19,7 +19,7 @@ use crate::connection::holdings::skip_overflowing;
 
 /// The maximum number of other processes that are assumed to share the party's key. For each of them, the strategy
 /// leaves as many positions unmerged as it does for itself.
-const OTHER_PROCESSES_MAX: usize = 8;
+const OTHER_PROCESSES_SHARING_KEY_MAX: usize = 8;
 /// The number of surplus positions, left for other processes with the same key, that triggers a merge. It exceeds the
 /// number of exact-amount positions that a process creates to conceal its balance.
 const SURPLUS_MERGE_THRESHOLD: usize = 512;
@@ -33,7 +33,7 @@ impl Engine {
         // would fail again until the holdings are reread.
         if (selection.inputs.len() > 1 || !selection.split_outputs.is_empty())
             && !self.maintenance_suspended_assets.contains(&asset)
-            && let Entry::Vacant(entry) = self.maintenance_in_flight.entry(asset)
+            && let Entry::Vacant(entry) = self.assets_under_maintenance.entry(asset)
         {
             entry.insert(needed_by);
             self.launch_transaction(TransactionPurpose::Maintenance(asset), Vec::new(), selection);
@@ -45,8 +45,8 @@ impl Engine {
     pub(super) fn finish_maintenance(&mut self, asset: AssetType, result: &AttemptResult) {
         let needs_asset =
             |id: &QueueId| self.first_request_required_funds(*id).iter().any(|(needed, _)| *needed == asset);
-        let needed_by = self.maintenance_in_flight.get(&asset).copied().flatten().filter(needs_asset);
-        self.maintenance_in_flight.remove(&asset);
+        let needed_by = self.assets_under_maintenance.get(&asset).copied().flatten().filter(needs_asset);
+        self.assets_under_maintenance.remove(&asset);
         if matches!(result, AttemptResult::Committed { .. }) {
             if let Some(queue) = needed_by.and_then(|id| self.queues.get_mut(&id)) {
                 queue.last_progress_at = Some(Instant::now());
@@ -73,7 +73,7 @@ impl Engine {
     /// Marks an asset's cached positions as possibly out of date, so that no request fails with insufficient funds
     /// until the holdings have been reread.
     pub(super) fn mark_stale(&mut self, asset: AssetType) {
-        self.stale_assets.insert(asset, self.refresh_count + 1);
+        self.required_refresh_by_stale_asset.insert(asset, self.refresh_count + 1);
     }
 
     pub(super) fn mark_needed_assets_stale(&mut self, item: &PendingRequest) {
@@ -84,8 +84,8 @@ impl Engine {
     pub(super) fn run_maintenance(&mut self, assets: &BTreeSet<AssetType>) {
         for asset in assets {
             self.mark_asset_queues_dirty(*asset);
-            if !self.used_assets.contains_key(asset)
-                || self.maintenance_in_flight.contains_key(asset)
+            if !self.activity_by_asset.contains_key(asset)
+                || self.assets_under_maintenance.contains_key(asset)
                 || self.maintenance_suspended_assets.contains(asset)
             {
                 continue;
@@ -104,13 +104,14 @@ impl Engine {
     /// Plans a merge of the smallest positions that were left for other processes with the same key, if there are too
     /// many. They accumulate because incoming payments are also left unused while another process spends the asset.
     fn plan_surplus_merge(&self, funds: &mut Funds, asset: &AssetType) -> Option<Selection> {
-        let surplus = funds
-            .parked_positions(asset)
-            .len()
-            .saturating_sub(self.options.merge_policy?.unmerged_count.saturating_mul(OTHER_PROCESSES_MAX));
+        let surplus = funds.positions_left_for_other_processes(asset).len().saturating_sub(
+            self.options.merge_policy?.unmerged_position_count.saturating_mul(OTHER_PROCESSES_SHARING_KEY_MAX),
+        );
         (surplus >= SURPLUS_MERGE_THRESHOLD).then(|| Selection {
-            inputs: skip_overflowing(funds.unpark_smallest_positions(asset, surplus.min(self.limits.inputs_max)))
-                .collect(),
+            inputs: skip_overflowing(
+                funds.reclaim_smallest_parked_positions(asset, surplus.min(self.limits.inputs_max)),
+            )
+            .collect(),
             ..Selection::default()
         })
     }
@@ -119,13 +120,14 @@ impl Engine {
     /// triggers its own merges, which do not count towards its timeout.
     fn has_large_waiting_request(&self, asset: &AssetType, stock: &Stock) -> bool {
         let mut needs = self.queues.keys().flat_map(|id| self.first_request_required_funds(*id));
-        !matches!(self.selector, InputSelector::Bookkeeping)
+        !matches!(self.selector, InputSelector::NegativePositionUnderGrant)
             && needs
                 .any(|(needed, required)| needed == asset && required.minor_units() > stock.total().minor_units() / 2)
     }
 
     pub(super) fn plan_maintenance(&self, funds: &Funds, asset: &AssetType, stock: &Stock) -> Option<Selection> {
-        if let Some(MergePolicy { threshold, unmerged_count: retain_largest }) = self.options.merge_policy
+        if let Some(MergePolicy { free_position_count_threshold: threshold, unmerged_position_count: retain_largest }) =
+            self.options.merge_policy
             && stock.free_positions >= threshold
             && !self.awaits_split_outputs(asset)
             && !self.has_large_waiting_request(asset, stock)
@@ -142,16 +144,16 @@ impl Engine {
             return Some(Selection { inputs: claim, grants, ..Selection::default() });
         }
         match &self.selector {
-            InputSelector::Sized(pool) => {
-                let remainder = self.queues.get(&(Some(*asset), QueueKind::Remainder));
+            InputSelector::BestFitFromPool(pool) => {
+                let remainder = self.queues.get(&(Some(*asset), QueueKind::PaidFromRemainderPosition));
                 let idle =
                     remainder.is_none_or(|queue| queue.in_flight_count == 0 && queue.waiting_requests.is_empty());
                 if idle { pool.plan_rebalance(funds, asset, self.limits.inputs_max) } else { None }
             }
             InputSelector::AllPositions
-            | InputSelector::IgnoreClaims
-            | InputSelector::Shards { .. }
-            | InputSelector::Bookkeeping => None,
+            | InputSelector::LargestIgnoringClaims
+            | InputSelector::EqualShards { .. }
+            | InputSelector::NegativePositionUnderGrant => None,
         }
     }
 
@@ -199,7 +201,7 @@ impl Engine {
         match unspent {
             Ok(unspent) => {
                 self.holdings_as_of = self.refresh_started_at;
-                self.stale_assets.retain(|_, refresh| *refresh > self.refresh_count);
+                self.required_refresh_by_stale_asset.retain(|_, refresh| *refresh > self.refresh_count);
                 self.refresh_error = None;
                 self.apply_holdings(&unspent);
             }
@@ -228,19 +230,20 @@ impl Engine {
     /// Applies the holdings that were read from the ledger, and refunds expired allocations.
     pub(super) fn apply_holdings(&mut self, unspent: &[LiveOutput]) {
         self.funds.lock().end_refresh(unspent);
-        self.unpark_idle_assets();
+        self.reclaim_positions_of_idle_assets();
         self.update_next_expiry(unspent);
         self.maintenance_suspended_assets.clear();
         let mut expired_allocations = self.sender.expired_allocations(unspent);
         let party = self.sender.party();
-        expired_allocations
-            .retain(|output| is_paid_by(output, &party) || self.used_assets.contains_key(&output.contract.asset()));
+        expired_allocations.retain(|output| {
+            is_paid_by(output, &party) || self.activity_by_asset.contains_key(&output.contract.asset())
+        });
         expired_allocations.retain(|output| !self.refunds_in_flight.contains_key(&output.id));
         for refund in self.sender.group_refunds(expired_allocations) {
             self.refund_expired(refund);
         }
         self.mark_all_queues_dirty();
-        let assets = self.used_assets.keys().copied().collect();
+        let assets = self.activity_by_asset.keys().copied().collect();
         self.run_maintenance(&assets);
     }
 }

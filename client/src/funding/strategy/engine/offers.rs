@@ -20,7 +20,7 @@ const HOLDINGS_AGE_MAX: Duration = Duration::from_secs(60);
 /// A swap may reserve a larger position than it needs only if the remaining free funds cover at least this number of
 /// further swaps of the same size. The rule applies only while other swaps are active, because the reserved surplus
 /// could block them.
-const FUNDABLE_SWAPS_MIN: i128 = 16;
+const REMAINING_FUNDABLE_SWAPS_MIN: i128 = 16;
 
 /// The amount of one asset that open swap offers have reserved, and the requests that are waiting for those funds.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl Engine {
     ) -> Option<Result<Selection, SelectionFailure>> {
         // Use a split if another process or a waiting request may compete for the existing positions, or if the balance
         // must be concealed. A split creates a new position just for this swap.
-        let is_shared = self.used_assets.get(asset).is_some_and(|used| used.was_ever_contended);
+        let is_shared = self.activity_by_asset.get(asset).is_some_and(|used| used.was_ever_contended);
         if is_shared
             || self.conceals_balance()
             || self.swap_offer_funds_by_asset.get(asset).is_some_and(|it| !it.deferred_requests.is_empty())
@@ -51,14 +51,14 @@ impl Engine {
             return None;
         }
         if self.holdings_as_of.elapsed() > HOLDINGS_AGE_MAX {
-            return self.refresh_task.is_some().then_some(Err(SelectionFailure::Wait));
+            return self.refresh_task.is_some().then_some(Err(SelectionFailure::WaitForReservedFunds));
         }
         let shard = funds.smallest_position_covering(asset, amount)?;
         let rest = saturating_difference(funds.asset_totals(asset).free, quantity_of(&shard));
         let waiting_count = self.queues.get(&id).map_or(0, |queue| queue.waiting_requests.len());
         let is_alone = waiting_count <= 1
             && self.swap_offer_funds_by_asset.get(asset).is_none_or(|it| it.claimed_total == Total::default());
-        let further = FUNDABLE_SWAPS_MIN + i128::from(to_u64(waiting_count));
+        let further = REMAINING_FUNDABLE_SWAPS_MIN + i128::from(to_u64(waiting_count));
         let leaves_enough = saturating_difference(quantity_of(&shard), amount) <= rest
             && (is_alone || amount.minor_units() <= rest.minor_units() / further);
         leaves_enough.then(|| Ok(Selection { request_count: 1, inputs: vec![shard], ..Selection::default() }))
@@ -101,8 +101,10 @@ impl Engine {
     pub(super) fn defer_first_request(&mut self, id: QueueId, now: Instant) -> bool {
         let funds = self.funds.lock();
         let shortfall = self.first_request_required_funds(id).iter().copied().find(|(asset, required)| {
-            let total_balance =
-                funds.parked_positions(asset).map(quantity_of).fold(funds.asset_totals(asset).total(), saturating_sum);
+            let total_balance = funds
+                .positions_left_for_other_processes(asset)
+                .map(quantity_of)
+                .fold(funds.asset_totals(asset).total(), saturating_sum);
             self.swap_offer_funds_by_asset.get(asset).is_some_and(|it| {
                 *required <= total_balance
                     && saturating_difference(total_balance, it.claimed_total.to_quantity_saturating()) < *required

@@ -8,9 +8,10 @@ use tokio::time::Instant;
 use super::super::funds::Stock;
 use super::super::request::{PendingRequest, QueueKind, Unsettled};
 use super::super::selection::{
-    FundsDemand, InputSelector, Selection, SelectionFailure, TransactionLimits, positions_to_merge, select_exact,
+    FundsDemand, InputSelector, Selection, SelectionFailure, TransactionLimits, positions_to_merge,
+    select_without_change,
 };
-use super::{Engine, QueueId, REMAINDER_BATCH_SIZE, RequestQueue, TransactionPurpose, to_u64};
+use super::{Engine, QueueId, REMAINDER_QUEUE_BATCH_LIMIT_MIN, RequestQueue, TransactionPurpose, to_u64};
 use crate::transaction::faults::Shortage;
 
 /// The maximum number of queued requests that the engine scans to find requests with the same parties. With 100
@@ -40,7 +41,11 @@ impl Engine {
     /// released.
     pub(super) fn mark_asset_queues_dirty(&mut self, asset: AssetType) {
         let key = self.options.has_queue_per_asset.then_some(asset);
-        let ids = [(key, QueueKind::Remainder), (key, QueueKind::Main), (Some(asset), QueueKind::Reservations)];
+        let ids = [
+            (key, QueueKind::PaidFromRemainderPosition),
+            (key, QueueKind::Main),
+            (Some(asset), QueueKind::Reservations),
+        ];
         self.dirty_queues.extend(ids.into_iter().filter(|id| self.queues.contains_key(id)));
         let first_request = |id: &QueueId| self.queues.get(id).and_then(|queue| queue.waiting_requests.front());
         let needs_it =
@@ -107,11 +112,12 @@ impl Engine {
         loop {
             let next_refresh = self.next_refresh_at;
             let Some(queue) = self.queues.get_mut(&id) else { return next_refresh };
-            let open_max = if id.1 == QueueKind::Remainder { 1 } else { self.congestion_window.in_flight_limit() };
+            let open_max =
+                if id.1 == QueueKind::PaidFromRemainderPosition { 1 } else { self.congestion_window.in_flight_limit() };
             // Block the queue that pays from the pool's one large position during a rebalancing transaction, which also
             // spends that position.
-            let is_rebalancing = id.1 == QueueKind::Remainder
-                && id.0.is_some_and(|asset| self.maintenance_in_flight.contains_key(&asset));
+            let is_rebalancing = id.1 == QueueKind::PaidFromRemainderPosition
+                && id.0.is_some_and(|asset| self.assets_under_maintenance.contains_key(&asset));
             queue.is_blocked = queue.in_flight_count >= open_max || is_rebalancing;
             if queue.is_blocked {
                 return next_refresh;
@@ -119,7 +125,7 @@ impl Engine {
             let Some(queue) = self.queues.get(&id) else { return next_refresh };
             let Some(first) = queue.waiting_requests.front() else { return next_refresh };
             let is_multi_asset = first.required_funds.len() > 1;
-            if self.must_yield(id, first) {
+            if self.is_blocked_by_older_request(id, first) {
                 if is_multi_asset {
                     self.blocked_multi_asset_queues.insert(id);
                 }
@@ -155,14 +161,15 @@ impl Engine {
             } else {
                 self.select_next_batch(id).map(Some)
             };
-            if selection == Err(SelectionFailure::Wait) && self.defer_first_request(id, now) {
+            if selection == Err(SelectionFailure::WaitForReservedFunds) && self.defer_first_request(id, now) {
                 continue;
             }
             // Only a request that could starve needs priority. A single-asset request in the `p99` strategy's main
             // queue cannot starve, because no other queue uses the same positions.
-            let may_starve =
-                is_multi_asset || id.1 != QueueKind::Main || !matches!(self.selector, InputSelector::Sized(_));
-            if selection == Err(SelectionFailure::Wait) && may_starve {
+            let may_starve = is_multi_asset
+                || id.1 != QueueKind::Main
+                || !matches!(self.selector, InputSelector::BestFitFromPool(_));
+            if selection == Err(SelectionFailure::WaitForReservedFunds) && may_starve {
                 self.take_asset_priority(id);
             } else {
                 self.release_asset_priority(id);
@@ -171,14 +178,16 @@ impl Engine {
                 Ok(Some(selection)) => self.launch_requests(id, selection),
                 Ok(None) => {}
                 Err(
-                    blocked @ (SelectionFailure::Wait | SelectionFailure::Merge(_) | SelectionFailure::Split { .. }),
+                    blocked @ (SelectionFailure::WaitForReservedFunds
+                    | SelectionFailure::NeedsMerge(_)
+                    | SelectionFailure::NeedsSplit { .. }),
                 ) => {
                     if is_multi_asset {
                         self.blocked_multi_asset_queues.insert(id);
                     }
-                    if let SelectionFailure::Split { asset, amount, request_count: items } = blocked {
+                    if let SelectionFailure::NeedsSplit { asset, amount, request_count: items } = blocked {
                         self.launch_split(id, asset, amount, items);
-                    } else if let SelectionFailure::Merge(merge) = blocked {
+                    } else if let SelectionFailure::NeedsMerge(merge) = blocked {
                         self.launch_maintenance(merge, Some(id));
                     } else {
                         self.first_request_required_funds(id)
@@ -219,7 +228,7 @@ impl Engine {
     }
 
     /// Whether an older request in another queue has priority for an asset that this request needs.
-    pub(super) fn must_yield(&self, id: QueueId, item: &PendingRequest) -> bool {
+    pub(super) fn is_blocked_by_older_request(&self, id: QueueId, item: &PendingRequest) -> bool {
         let is_older = |holder: QueueId| {
             holder != id && self.arrival_sort_key(holder).is_some_and(|age| age < (item.arrived_at, id))
         };
@@ -259,7 +268,7 @@ impl Engine {
     pub(super) fn batch_size_max(&self, id: QueueId) -> usize {
         match id.1 {
             QueueKind::Main | QueueKind::Reservations => self.options.batch_size_max,
-            QueueKind::Remainder => self.options.batch_size_max.max(REMAINDER_BATCH_SIZE),
+            QueueKind::PaidFromRemainderPosition => self.options.batch_size_max.max(REMAINDER_QUEUE_BATCH_LIMIT_MIN),
         }
     }
 
@@ -274,11 +283,11 @@ impl Engine {
     ) -> Option<Instant> {
         let arrived_at = self.queues.get(&id)?.waiting_requests.front()?.arrived_at;
         let needs = self.first_request_required_funds(id);
-        let is_refreshed =
-            self.holdings_as_of >= arrived_at && !needs.iter().any(|(asset, _)| self.stale_assets.contains_key(asset));
+        let is_refreshed = self.holdings_as_of >= arrived_at
+            && !needs.iter().any(|(asset, _)| self.required_refresh_by_stale_asset.contains_key(asset));
         let is_refunding =
             self.refunds_in_flight.values().any(|returned| needs.iter().any(|(asset, _)| asset == returned));
-        if is_refreshed && self.unpark_for_first_request(id) {
+        if is_refreshed && self.reclaim_funds_for_first_request(id) {
             return None;
         }
         if is_refreshed && !is_refunding {
@@ -321,7 +330,7 @@ impl Engine {
         let mut is_paid = |(asset, required): &(AssetType, Quantity)| {
             let left = left.entry(*asset).or_insert_with(|| funds.asset_totals(asset).free);
             *left = left.checked_sub(*required).unwrap_or(Quantity::new(i128::MIN));
-            !left.is_negative() || matches!(self.selector, InputSelector::Bookkeeping)
+            !left.is_negative() || matches!(self.selector, InputSelector::NegativePositionUnderGrant)
         };
         let paid =
             waiting.iter().take(LOOKAHEAD_REQUESTS_MAX).take_while(|item| item.required_funds.iter().all(&mut is_paid));
@@ -348,7 +357,9 @@ impl Engine {
             items_max = items_max.min(item.batch_size_max);
             inputs += item.request.allocations().count();
             // Limit allocations to half of the transaction's inputs, leaving the other half for the party's positions.
-            let is_full = items.len() >= items_max || inputs > self.limits.inputs_max / 2 || self.must_yield(id, item);
+            let is_full = items.len() >= items_max
+                || inputs > self.limits.inputs_max / 2
+                || self.is_blocked_by_older_request(id, item);
             if is_full && !items.is_empty() {
                 break;
             }
@@ -363,7 +374,7 @@ impl Engine {
         let demands: Vec<FundsDemand<'_>> =
             items.iter().map(|item| FundsDemand { required_funds: &item.required_funds }).collect();
         if self.conceals_balance() {
-            return select_exact(&funds, &demands, bounds);
+            return select_without_change(&funds, &demands, bounds);
         }
         let mut selection = self.selector.select(&funds, id.1, &demands, bounds, self.sender.client.entropy())?;
         let selected_items = items.iter().take(selection.request_count);
@@ -391,7 +402,7 @@ impl Engine {
             queue.waiting_requests.drain(..selection.request_count.min(queue.waiting_requests.len())).collect();
         queue.in_flight_count += 1;
         queue.last_progress_at = Some(Instant::now());
-        if id.1 == QueueKind::Remainder {
+        if id.1 == QueueKind::PaidFromRemainderPosition {
             self.sender.metrics.lock().on_remainder += to_u64(items.len());
         }
         self.split_change_for_spare_position(&items, &mut selection);
@@ -401,8 +412,8 @@ impl Engine {
     /// Lets a queue's first request wait for other transactions to release positions, or fails the request if its
     /// deadline has passed. Returns the time at which to check again.
     pub(super) fn wait_or_time_out(&mut self, id: QueueId, now: Instant) -> Option<Instant> {
-        if let Some(at) = self.unpark_time(id) {
-            return (now < at || !self.unpark_for_first_request(id)).then_some(at);
+        if let Some(at) = self.parked_funds_reclaimable_at(id) {
+            return (now < at || !self.reclaim_funds_for_first_request(id)).then_some(at);
         }
         let funds_deadline = self.funds_deadline(id)?;
         let first_request = self.queues.get(&id)?.waiting_requests.front()?;
@@ -410,7 +421,7 @@ impl Engine {
             return Some(funds_deadline.min(self.next_refresh_at));
         }
         let mut maintenance =
-            first_request.required_funds.iter().filter_map(|(asset, _)| self.maintenance_in_flight.get(asset));
+            first_request.required_funds.iter().filter_map(|(asset, _)| self.assets_under_maintenance.get(asset));
         if maintenance.any(|needed_by| needed_by.is_some() || self.pays_without_change(id)) {
             // Do not time out, because the request is waiting for a merge or split to finish rather than for funds.
             return Some(self.next_refresh_at);
@@ -471,7 +482,7 @@ impl Engine {
 
     pub(super) fn move_first_request_to_remainder_queue(&mut self, id: QueueId) {
         if let Some(mut item) = self.queues.get_mut(&id).and_then(|queue| queue.waiting_requests.pop_front()) {
-            item.queue_kind = QueueKind::Remainder;
+            item.queue_kind = QueueKind::PaidFromRemainderPosition;
             self.mark_queue_dirty(&item).waiting_requests.push_back(item);
         }
     }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::super::attempt::TransactionDraft;
 use super::super::request::PendingRequest;
 use super::super::reservation::{ClaimMode, FundsReservation, RequiredFunds, ReservationRequest};
-use super::super::selection::{FundsDemand, Selection, SelectionFailure, TransactionLimits, select_exact};
+use super::super::selection::{FundsDemand, Selection, SelectionFailure, TransactionLimits, select_without_change};
 use super::{Engine, QueueId, TransactionPurpose};
 
 /// The maximum number of positions that one party may split off in a multi-asset swap transaction. The limit ensures
@@ -44,7 +44,12 @@ impl Engine {
         };
         let (end, ended) = oneshot::channel();
         first_request.grant_reservation(FundsReservation {
-            funds: TransactionDraft { claimed_positions: claim, grants, split_outputs, ..TransactionDraft::default() },
+            funding_draft: TransactionDraft {
+                claimed_positions: claim,
+                grants,
+                split_outputs,
+                ..TransactionDraft::default()
+            },
             funded_swap_indices: covered,
             result_sender: end,
         });
@@ -87,8 +92,8 @@ impl Engine {
                 inputs_max: inputs_max.saturating_sub(reservation.inputs.len()),
             };
             let selection_result = if self.pays_without_change(id) {
-                match select_exact(&funds, &demands, bounds) {
-                    Err(split @ SelectionFailure::Split { asset, amount, .. })
+                match select_without_change(&funds, &demands, bounds) {
+                    Err(split @ SelectionFailure::NeedsSplit { asset, amount, .. })
                         if *claim == ClaimMode::WholePosition && demands[0].required_funds.len() == 1 =>
                     {
                         self.select_position_for_swap(id, &funds, &asset, amount).unwrap_or(Err(split))

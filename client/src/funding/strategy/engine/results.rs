@@ -77,7 +77,7 @@ impl Engine {
                     };
                     affected_assets.iter().filter(is_paid).for_each(|asset| self.record_spending(*asset, latency));
                     for output in &own_positions {
-                        self.used_assets.entry(output.contract.asset()).or_default();
+                        self.activity_by_asset.entry(output.contract.asset()).or_default();
                     }
                 }
                 affected_assets.extend(own_positions.iter().map(|output| output.contract.asset()));
@@ -134,7 +134,7 @@ impl Engine {
     }
 
     pub(super) fn release_positions(&self, draft: &TransactionDraft) {
-        if self.claims_positions() {
+        if self.should_reserve_inputs() {
             self.funds.lock().release(&draft.claimed_positions);
         }
     }
@@ -146,7 +146,7 @@ impl Engine {
         let (spent, unspent): (Vec<LiveOutput>, Vec<LiveOutput>) =
             draft.claimed_positions.into_iter().partition(|output| output.id == lost);
         let fault = Unsettled::Rejected(rejection.clone());
-        if !self.claims_positions() {
+        if !self.should_reserve_inputs() {
             draft.requests.into_iter().for_each(|item| self.fail_request(item, fault.clone()));
             return;
         }

@@ -24,13 +24,13 @@ use super::{Engine, QueueId};
 
 /// How long an asset must be spent continuously before it is considered busy. The asset stops being busy after an
 /// equally long pause.
-const BUSY_THRESHOLD: Duration = Duration::from_secs(1);
+const BUSY_ASSET_SPENDING_DURATION_MIN: Duration = Duration::from_secs(1);
 /// How long the engine assumes that another process is using an asset, after that process spent one of the engine's
 /// inputs first. After the timeout, detecting the other process again costs another rejected transaction.
-const SHARING_TIMEOUT: Duration = Duration::from_secs(60);
+const ASSET_CONTENTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a request waits for reserved positions to be released before it takes positions that were left for other
 /// processes with the same key. The wait is limited, because a swap offer may reserve positions for much longer.
-const UNPARK_DELAY: Duration = Duration::from_secs(1);
+const PARKED_FUNDS_RECLAIM_DELAY: Duration = Duration::from_secs(1);
 /// The largest pool size at which the `shards` strategy leaves a spare position for other processes with the same key.
 /// A larger pool usually has idle positions anyway, and under full load a spare would reduce throughput.
 const POOL_SIZE_WITH_SPARE_MAX: usize = 16;
@@ -42,7 +42,7 @@ const RANDOM_CANDIDATES_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct AssetActivity {
     /// The start and end of the latest period in which transactions spent this asset continuously.
-    spending_period: Option<(Instant, Instant)>,
+    last_continuous_spending_period: Option<(Instant, Instant)>,
     last_conflict_at: Option<Instant>,
     /// Whether another process has ever spent a position of this asset that the strategy was also trying to spend.
     pub(super) was_ever_contended: bool,
@@ -50,8 +50,9 @@ pub(super) struct AssetActivity {
 
 impl AssetActivity {
     fn is_busy(&self) -> bool {
-        self.spending_period
-            .is_some_and(|(since, until)| until >= since + BUSY_THRESHOLD && until.elapsed() < BUSY_THRESHOLD)
+        self.last_continuous_spending_period.is_some_and(|(since, until)| {
+            until >= since + BUSY_ASSET_SPENDING_DURATION_MIN && until.elapsed() < BUSY_ASSET_SPENDING_DURATION_MIN
+        })
     }
 }
 
@@ -59,19 +60,21 @@ impl Engine {
     /// Records that another process spent a position of this asset first. `unspent` lists the other inputs of the
     /// rejected transaction.
     pub(super) fn record_spending_conflict(&mut self, asset: AssetType, unspent: &[LiveOutput]) {
-        if !matches!(self.selector, InputSelector::Bookkeeping) {
-            let asset_activity = self.used_assets.entry(asset).or_default();
+        if !matches!(self.selector, InputSelector::NegativePositionUnderGrant) {
+            let asset_activity = self.activity_by_asset.entry(asset).or_default();
             (asset_activity.last_conflict_at, asset_activity.was_ever_contended) = (Some(Instant::now()), true);
-            self.funds.lock().mark_shared(&asset, unspent);
+            self.funds.lock().mark_used_by_other_process(&asset, unspent);
         }
     }
 
     /// Records that a transaction has spent this asset. If the asset is in continuous use, leaves a spare position for
     /// other processes with the same key.
     pub(super) fn record_spending(&mut self, asset: AssetType, latency: Duration) {
-        let (used, now) = (self.used_assets.entry(asset).or_default(), Instant::now());
-        let ongoing_period = used.spending_period.filter(|(_, until)| now < *until + latency + BUSY_THRESHOLD);
-        used.spending_period = Some((ongoing_period.map_or(now, |(since, _)| since), now));
+        let (used, now) = (self.activity_by_asset.entry(asset).or_default(), Instant::now());
+        let ongoing_period = used
+            .last_continuous_spending_period
+            .filter(|(_, until)| now < *until + latency + BUSY_ASSET_SPENDING_DURATION_MIN);
+        used.last_continuous_spending_period = Some((ongoing_period.map_or(now, |(since, _)| since), now));
         if self.needs_spare_position(&asset) {
             self.funds.lock().set_aside_spare_position(&asset);
         }
@@ -82,8 +85,9 @@ impl Engine {
     fn needs_spare_position(&self, asset: &AssetType) -> bool {
         matches!(
             self.selector,
-            InputSelector::AllPositions | InputSelector::Shards { target_count: ..=POOL_SIZE_WITH_SPARE_MAX }
-        ) && self.used_assets.get(asset).is_some_and(AssetActivity::is_busy)
+            InputSelector::AllPositions
+                | InputSelector::EqualShards { target_shard_count: ..=POOL_SIZE_WITH_SPARE_MAX }
+        ) && self.activity_by_asset.get(asset).is_some_and(AssetActivity::is_busy)
             && !self.funds.lock().has_spare_position(asset)
     }
 
@@ -108,26 +112,30 @@ impl Engine {
 
     /// Returns the time at which a queue's first request may use parked positions (positions left for other processes
     /// with the same key), or `None` if no parked position would help.
-    pub(super) fn unpark_time(&self, id: QueueId) -> Option<Instant> {
-        self.find_asset_to_unpark(id)?;
-        Some(self.waiting_since(id)? + UNPARK_DELAY.min(self.options.funds_timeout))
+    pub(super) fn parked_funds_reclaimable_at(&self, id: QueueId) -> Option<Instant> {
+        self.find_asset_needing_parked_funds(id)?;
+        Some(self.waiting_since(id)? + PARKED_FUNDS_RECLAIM_DELAY.min(self.options.funds_timeout))
     }
 
-    fn find_asset_to_unpark(&self, id: QueueId) -> Option<(AssetType, Quantity)> {
+    fn find_asset_needing_parked_funds(&self, id: QueueId) -> Option<(AssetType, Quantity)> {
         let (first, funds) = (self.queues.get(&id)?.waiting_requests.front()?, self.funds.lock());
         let mut needs = first.required_funds.iter().copied();
         needs.find(|(asset, required)| {
-            funds.parked_positions(asset).len() > 0 && funds.asset_totals(asset).free < *required
+            funds.positions_left_for_other_processes(asset).len() > 0 && funds.asset_totals(asset).free < *required
         })
     }
 
     /// Takes back parked positions (positions left for other processes with the same key) for a queue's first request:
     /// one position if it covers the request, otherwise all of them. Returns whether any position was taken back.
-    pub(super) fn unpark_for_first_request(&mut self, id: QueueId) -> bool {
-        let Some((asset, required)) = self.find_asset_to_unpark(id) else { return false };
+    pub(super) fn reclaim_funds_for_first_request(&mut self, id: QueueId) -> bool {
+        let Some((asset, required)) = self.find_asset_needing_parked_funds(id) else { return false };
         let mut funds = self.funds.lock();
-        let sufficient: Vec<_> =
-            funds.parked_positions(&asset).rev().take_while(|it| quantity_of(it) >= required).copied().collect();
+        let sufficient: Vec<_> = funds
+            .positions_left_for_other_processes(&asset)
+            .rev()
+            .take_while(|it| quantity_of(it) >= required)
+            .copied()
+            .collect();
         // Choose either the oldest position, which is the least likely to be in use, or a random position, so that
         // waiting processes do not all make the same choice.
         let random = usize::from(next_u64(self.sender.client.entropy()).to_le_bytes()[0]);
@@ -137,22 +145,22 @@ impl Engine {
         };
         match chosen_position {
             Some(position) => funds.insert(position),
-            None => _ = funds.unpark_smallest_positions(&asset, usize::MAX),
+            None => _ = funds.reclaim_smallest_parked_positions(&asset, usize::MAX),
         }
         drop(funds);
-        self.used_assets.entry(asset).or_default().spending_period = None;
+        self.activity_by_asset.entry(asset).or_default().last_continuous_spending_period = None;
         self.mark_asset_queues_dirty(asset);
         true
     }
 
     /// Takes back the positions that were left for other processes, for each asset that is no longer contended or in
     /// continuous use.
-    pub(super) fn unpark_idle_assets(&mut self) {
+    pub(super) fn reclaim_positions_of_idle_assets(&mut self) {
         let mut funds = self.funds.lock();
-        for (asset, used) in &mut self.used_assets {
-            let was_shared = used.last_conflict_at.take_if(|at| at.elapsed() >= SHARING_TIMEOUT).is_some();
+        for (asset, used) in &mut self.activity_by_asset {
+            let was_shared = used.last_conflict_at.take_if(|at| at.elapsed() >= ASSET_CONTENTION_TIMEOUT).is_some();
             if was_shared || (used.last_conflict_at.is_none() && !used.is_busy()) {
-                funds.mark_unshared(asset);
+                funds.mark_unused_by_other_processes(asset);
             }
         }
     }

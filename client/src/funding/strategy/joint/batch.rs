@@ -11,7 +11,7 @@ use seams::saturating;
 use tokio::time::{Instant, sleep};
 
 use super::super::attempt::may_succeed_later;
-use super::super::outbox::PendingDelivery;
+use super::super::outbox::PendingResultDelivery;
 use super::super::request::{Settled, Unsettled};
 use super::super::reservation::FundsReservation;
 use super::super::swapper::outcome_to_result;
@@ -36,10 +36,10 @@ pub(super) struct BatchResult {
 }
 
 enum SendResult {
-    Committed(Settled, Option<PendingDelivery>),
+    Committed(Settled, Option<PendingResultDelivery>),
     /// A policy change has invalidated a party's signatures. The outcome stays unknown, because the transaction can be
     /// signed again until it expires.
-    Unauthorised(Unresolved),
+    SignaturesInvalidated(Unresolved),
 }
 
 impl SwapBatch {
@@ -51,7 +51,7 @@ impl SwapBatch {
         let result = self.send(reservations).await;
         let latency = started.elapsed();
         let swaps_to_retry = match result {
-            Ok(SendResult::Unauthorised(token)) => self.retry_unauthorised_swaps(token),
+            Ok(SendResult::SignaturesInvalidated(token)) => self.retry_unauthorised_swaps(token),
             Ok(SendResult::Committed(settled, delivery)) => {
                 self.respond_settled(&settled, delivery);
                 Vec::new()
@@ -78,18 +78,18 @@ impl SwapBatch {
             };
             let (outcome, delivery) =
                 self.parties.submitting_swapper.sender.send_with_signers(&signers, signed, self.swaps.len()).await;
-            if let Some(token) = outcome.token_awaiting_signature() {
+            if let Some(token) = outcome.resolution_token_if_unauthorised() {
                 for (reservation, swapper) in reservations.into_iter().zip(&self.parties.swappers) {
-                    swapper.abandon(reservation).await;
+                    swapper.abandon_reservation(reservation).await;
                 }
-                return Ok(SendResult::Unauthorised(token.clone()));
+                return Ok(SendResult::SignaturesInvalidated(token.clone()));
             }
             if rebuilds.should_rebuild(&self.parties.submitting_swapper.sender.client, &outcome) {
                 continue;
             }
             let party = outcome.rejection().and_then(|rejection| party_at_fault(rejection, &reservations));
             for (reservation, swapper) in reservations.into_iter().zip(&self.parties.swappers) {
-                reservation.conclude(&swapper.sender, &body, outcome.clone()).await;
+                reservation.finish_with_outcome(&swapper.sender, &body, outcome.clone()).await;
             }
             return outcome_to_result(outcome)
                 .map(|settled| SendResult::Committed(settled, delivery))
@@ -107,7 +107,8 @@ impl SwapBatch {
                 transaction.reference(*party, reference.clone());
             }
         }
-        for (FundsReservation { funds, .. }, swapper) in reservations.iter().zip(&self.parties.swappers) {
+        for (FundsReservation { funding_draft: funds, .. }, swapper) in reservations.iter().zip(&self.parties.swappers)
+        {
             transaction.spend_all(&funds.claimed_positions);
             for grant in &funds.grants {
                 transaction.under_grant(grant);
@@ -124,7 +125,7 @@ impl SwapBatch {
         prepared.into_signed().map_err(|fault| unattributed_fault(fault.into()))
     }
 
-    pub(super) fn respond_settled(self, settled: &Settled, delivery: Option<PendingDelivery>) {
+    pub(super) fn respond_settled(self, settled: &Settled, delivery: Option<PendingResultDelivery>) {
         self.parties.submitting_swapper.sender.metrics.lock().committed += 1;
         for swapper in &self.parties.swappers {
             swapper.sender.metrics.lock().settled += saturating::to_u64(self.swaps.len());
@@ -142,7 +143,10 @@ impl SwapBatch {
     fn retry_unauthorised_swaps(self, token: Unresolved) -> Vec<JointSwap> {
         let Self { parties, mut swaps } = self;
         let sender = Arc::clone(&parties.submitting_swapper.sender);
-        let task = seams::tasks::spawn(async move { outcome_to_result(sender.await_other_signer(&token, 1).await.0) });
+        let task =
+            seams::tasks::spawn(
+                async move { outcome_to_result(sender.await_counterparty_submission(&token, 1).await.0) },
+            );
         let result = task.map(|result| result.unwrap_or(Err(Unsettled::Stopped))).boxed().shared();
         for swap in &mut swaps {
             swap.abandoned_attempts.push(result.clone());
@@ -207,8 +211,8 @@ pub(in crate::funding::strategy) fn party_at_fault(
     } else {
         spent_input(rejection)?
     };
-    let mut funds = reservations
-        .iter()
-        .flat_map(|reservation| reservation.funds.claimed_positions.iter().chain(&reservation.funds.grants));
+    let mut funds = reservations.iter().flat_map(|reservation| {
+        reservation.funding_draft.claimed_positions.iter().chain(&reservation.funding_draft.grants)
+    });
     funds.find(|output| output.id == spent).map(|output| output.contract.holder())
 }

@@ -6,7 +6,9 @@ use std::{fmt, fs, path::Path, sync::Arc};
 use bytes::Bytes;
 
 use super::{KvOptions, LedgerDatabase, RocksChanges, RocksInner, database_path};
-use crate::{DetachedContent, DetachedTables, KvChanges, SnapshotSource, StorageFault, Table, WriteOptions, directory};
+use crate::{
+    DetachedTables, InitialTableContent, KvChanges, SnapshotSource, StorageFault, Table, WriteOptions, directory,
+};
 
 /// The RocksDB options for temporary copies of the tables. They use little memory, because each row is read or written
 /// only once, in key order.
@@ -14,7 +16,7 @@ const DETACHED_TABLE_OPTIONS: KvOptions = KvOptions {
     block_cache_bytes: 16 << 20,
     write_buffer_bytes: 64 << 20,
     write_buffers_total_bytes: 128 << 20,
-    background_jobs: 2,
+    background_thread_count: 2,
     write_bytes_per_second: 128 << 20,
 };
 
@@ -26,13 +28,13 @@ pub(super) struct RocksDetachedTables {
 }
 
 impl RocksDetachedTables {
-    pub(super) fn open(shared: Arc<RocksInner>, content: DetachedContent<'_>) -> Result<Self, StorageFault> {
+    pub(super) fn open(shared: Arc<RocksInner>, content: InitialTableContent<'_>) -> Result<Self, StorageFault> {
         let database_number = shared.allocate_database_number();
         let path = database_path(shared.directory.path(), database_number);
         let opened_database = match content {
-            DetachedContent::Empty => LedgerDatabase::open(path.clone(), true, DETACHED_TABLE_OPTIONS),
-            DetachedContent::Current => shared.database().copy_to(&path).and_then(|()| open_copy(&path)),
-            DetachedContent::Checkpoint(source) => link_snapshot(source, &path).and_then(|()| open_copy(&path)),
+            InitialTableContent::Empty => LedgerDatabase::open(path.clone(), true, DETACHED_TABLE_OPTIONS),
+            InitialTableContent::CurrentStoreRows => shared.database().copy_to(&path).and_then(|()| open_copy(&path)),
+            InitialTableContent::Checkpoint(source) => link_snapshot(source, &path).and_then(|()| open_copy(&path)),
         };
         // Remove the copy if it could not be opened. A failed removal is ignored, because the next start removes the
         // directory.
@@ -60,7 +62,7 @@ fn open_copy(path: &Path) -> Result<LedgerDatabase, StorageFault> {
 fn link_snapshot(source: &dyn SnapshotSource, target: &Path) -> Result<(), StorageFault> {
     let not_local = || StorageFault::SnapshotMismatch { detail: "it is not on this disk".to_owned() };
     let from = source.directory().ok_or_else(not_local)?;
-    directory::create(target)?;
+    directory::create_durably(target)?;
     source.manifest().files().iter().try_for_each(|file| {
         let (from, to) = (from.join(file.name()), target.join(file.name()));
         let result =
@@ -87,12 +89,12 @@ impl DetachedTables for RocksDetachedTables {
         changes.finish()
     }
 
-    fn prepare(&self) -> Result<(), StorageFault> {
+    fn prepare_install(&self) -> Result<(), StorageFault> {
         self.database().sync()
     }
 
-    fn install(mut self: Box<Self>) -> Result<(), StorageFault> {
-        self.prepare()?;
+    fn install_into_store(mut self: Box<Self>) -> Result<(), StorageFault> {
+        self.prepare_install()?;
         self.database = None;
         self.store.switch_database(self.database_number)
     }

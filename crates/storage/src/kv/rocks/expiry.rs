@@ -17,7 +17,7 @@ use crate::{RowExpiry, StorageFault, Table};
 
 /// The maximum number of expired files deleted from a table at a time, which limits how long the caller blocks.
 /// Deletion still keeps up, because a flush adds only one file.
-const DELETED_FILES_MAX: usize = 16;
+const FILES_PER_DELETION_MAX: usize = 16;
 const FILTER_NAME: &CStr = c"expired";
 
 /// The rules that RocksDB's compaction threads apply: which rows of each table have expired, and how fast compaction
@@ -88,7 +88,7 @@ impl CompactionFilter for ExpiryFilter {
 }
 
 impl LedgerDatabase {
-    pub(super) fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
+    pub(super) fn set_row_expiry(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
         if let RowExpiry::BeforeKey(first) = &expiry {
             self.remove_files_before(table, first).map_err(self.fault_mapper("removing pruned history"))?;
         }
@@ -111,7 +111,7 @@ impl LedgerDatabase {
         let mut ends: Vec<Vec<u8>> =
             files.filter_map(|file| file.end_key).filter(|end| end.as_slice() < first).collect();
         ends.sort_unstable();
-        ends.truncate(DELETED_FILES_MAX);
+        ends.truncate(FILES_PER_DELETION_MAX);
         ends.pop().map_or(Ok(()), |last| self.delete_file_in_range_cf(self.column_family(table), Vec::new(), last))
     }
 }
@@ -151,7 +151,7 @@ mod tests {
         }
         let first = || kv.scan(Table::Batches, &[], &[], 1).map(|rows| rows[0].0.to_vec());
         for expected in [[16, 0], [18, 0], [18, 0]] {
-            kv.expire(Table::Batches, RowExpiry::BeforeKey(vec![18, 1]))?;
+            kv.set_row_expiry(Table::Batches, RowExpiry::BeforeKey(vec![18, 1]))?;
             assert_eq!(first()?, expected);
         }
         kv.compact(Table::Batches);

@@ -16,13 +16,13 @@ use crate::Table;
 
 /// The number of sorted runs at which compaction begins in the tables of unspent outputs.
 const UNSPENT_TABLE_SORTED_RUNS_MAX: i32 = 8;
-/// The base level size and target file size of the `Meta`, `Tiles` and `Attestations` tables. Each flush overlaps
+/// The base level size and target file size of the `Meta`, `MerkleTiles` and `Attestations` tables. Each flush overlaps
 /// several key ranges of these tables, so RocksDB's default level size would cause 256 MiB to be rewritten after every
 /// fourth flush.
 const FIRST_LEVEL_BYTES: u64 = 8 << 20;
 /// The range from which each process randomly picks how many sorted runs of a history table to merge at once. The
 /// randomness prevents all replicas from compacting at the same time.
-const MERGE_WIDTH_RANGE: Range<u8> = 12..17;
+const SORTED_RUNS_PER_MERGE_RANGE: Range<u8> = 12..17;
 /// The number of sorted runs in a history table beyond which the newest runs are merged regardless of their sizes.
 const HISTORY_TABLE_SORTED_RUNS_MAX: i32 = 36;
 /// The number of sorted runs at which RocksDB slows down writes. It exceeds the number of runs that accumulate during
@@ -59,12 +59,12 @@ impl LedgerDatabase {
 
 /// Returns a table's base column family options, which configure its compaction.
 pub(super) fn compaction_options(table: Table) -> Options {
-    let mut family = if is_history_table(table) { history_options() } else { Options::default() };
+    let mut family = if is_history_table(table) { history_table_compaction_options() } else { Options::default() };
     if matches!(table, Table::Unspent | Table::Owners) {
         family.set_compaction_style(DBCompactionStyle::Universal);
         family.set_level_zero_file_num_compaction_trigger(UNSPENT_TABLE_SORTED_RUNS_MAX);
     }
-    if matches!(table, Table::Meta | Table::Tiles | Table::Attestations) {
+    if matches!(table, Table::Meta | Table::MerkleTiles | Table::Attestations) {
         family.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES);
         family.set_target_file_size_base(FIRST_LEVEL_BYTES);
     }
@@ -89,9 +89,12 @@ pub(super) fn periodic_compaction_seconds() -> u64 {
     30 * SECONDS_PER_DAY + RandomState::new().hash_one(0) % (10 * SECONDS_PER_DAY)
 }
 
-fn history_options() -> Options {
+fn history_table_compaction_options() -> Options {
     let [random, ..] = RandomState::new().hash_one(0).to_le_bytes();
-    let width = i32::from(MERGE_WIDTH_RANGE.start + random % (MERGE_WIDTH_RANGE.end - MERGE_WIDTH_RANGE.start));
+    let width = i32::from(
+        SORTED_RUNS_PER_MERGE_RANGE.start
+            + random % (SORTED_RUNS_PER_MERGE_RANGE.end - SORTED_RUNS_PER_MERGE_RANGE.start),
+    );
     // Pass these options as a string, because the Rust bindings have no setter for `max_read_amp`, the limit on sorted
     // runs.
     let text = format!(
@@ -123,7 +126,7 @@ mod tests {
     fn measure_rewrites(table: Table, flushes: u32, expiry: Option<RowExpiry>) -> (f64, usize) {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
-        expiry.into_iter().for_each(|expiry| kv.expire(table, expiry).unwrap());
+        expiry.into_iter().for_each(|expiry| kv.set_row_expiry(table, expiry).unwrap());
         let (mut merged, mut files) = (BTreeMap::new(), Vec::new());
         for flush in 0..flushes {
             // Use large, incompressible rows, so that a compaction's output is as large as its input files.
@@ -191,7 +194,7 @@ mod tests {
             ages.map(|(_, seconds)| seconds.parse::<u64>().unwrap() / 86_400).collect::<Vec<_>>()
         };
         assert_eq!(periods(), [0; 2 * Table::ALL.len()]);
-        kv.expire(Table::Spent, RowExpiry::BeforeKey(vec![1])).unwrap();
+        kv.set_row_expiry(Table::Spent, RowExpiry::BeforeKey(vec![1])).unwrap();
         assert!((30..40).contains(&periods().iter().sum::<u64>()));
     }
 

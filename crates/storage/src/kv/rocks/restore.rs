@@ -19,7 +19,7 @@ use crate::{
 
 /// A running restore. Dropping it discards what was received.
 #[derive(Debug)]
-pub(super) struct Restore {
+pub(super) struct SnapshotRestore {
     store: Arc<RocksInner>,
     manifest: Manifest,
     database_number: u64,
@@ -27,12 +27,12 @@ pub(super) struct Restore {
     /// The name and running digest of the file being received, as long as its bytes arrive sequentially.
     current_file: Option<(String, FileDigest)>,
     /// The CRC32C of each file that arrived in order with the right hash, and so need not be hashed again.
-    verified_checksums: BTreeMap<String, u32>,
+    verified_crc32c_by_file: BTreeMap<String, u32>,
     /// Whether all files are verified and durable.
     is_prepared: bool,
 }
 
-impl Restore {
+impl SnapshotRestore {
     pub(super) fn begin(shared: Arc<RocksInner>, manifest: Manifest) -> Result<Self, StorageFault> {
         let database_number = shared.allocate_database_number();
         let mut staging_directory = database_path(shared.directory.path(), database_number).into_os_string();
@@ -43,7 +43,7 @@ impl Restore {
             database_number,
             staging_directory: staging_directory.into(),
             current_file: None,
-            verified_checksums: BTreeMap::new(),
+            verified_crc32c_by_file: BTreeMap::new(),
             is_prepared: false,
         };
         fs::create_dir(&restore.staging_directory).map_err(|error| restore.io_fault(error))?;
@@ -82,7 +82,7 @@ impl Restore {
         if length != file.length() {
             return Err(snapshot_mismatch(format!("{} has {length} bytes instead of {}", file.name(), file.length())));
         }
-        if let Some(crc32c) = self.verified_checksums.get(file.name()) {
+        if let Some(crc32c) = self.verified_crc32c_by_file.get(file.name()) {
             return Ok(*crc32c);
         }
         let mut digest = FileDigest::default();
@@ -95,7 +95,7 @@ impl Restore {
     }
 }
 
-impl SnapshotSink for Restore {
+impl SnapshotSink for SnapshotRestore {
     fn write(&mut self, file: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
         let entry = self.manifest.file(file).ok_or_else(|| snapshot_mismatch(format!("it has no file \"{file}\"")))?;
         let end = u64::try_from(bytes.len()).ok().and_then(|length| offset.checked_add(length));
@@ -103,7 +103,7 @@ impl SnapshotSink for Restore {
             return Err(snapshot_mismatch(format!("a piece of {file} lies beyond its end at {}", entry.length())));
         }
         self.is_prepared = false;
-        self.verified_checksums.remove(file);
+        self.verified_crc32c_by_file.remove(file);
         let current_file = self.current_file.take().filter(|(name, digest)| name == file && digest.length() == offset);
         uncached::write(&self.staging_directory.join(entry.name()), offset, bytes)
             .map_err(|error| self.io_fault(error))?;
@@ -111,31 +111,31 @@ impl SnapshotSink for Restore {
         if let Some((_, digest)) = &mut self.current_file {
             digest.update(bytes);
             if digest.hash() == entry.hash() {
-                self.verified_checksums.insert(file.to_owned(), digest.crc32c());
+                self.verified_crc32c_by_file.insert(file.to_owned(), digest.crc32c());
             }
         }
         Ok(())
     }
 
-    fn prepare(&mut self) -> Result<(), StorageFault> {
+    fn prepare_to_finish(&mut self) -> Result<(), StorageFault> {
         if !self.is_prepared {
             self.verify().map_err(|fault| {
                 if fault.is_corruption() { snapshot_mismatch(fault.message_without_advice()) } else { fault }
             })?;
-            directory::sync_all(&self.staging_directory)?;
+            directory::sync_directory_and_files(&self.staging_directory)?;
             self.is_prepared = true;
         }
         Ok(())
     }
 
     fn finish(mut self: Box<Self>) -> Result<(), StorageFault> {
-        self.prepare()?;
+        self.prepare_to_finish()?;
         directory::rename(&self.staging_directory, &database_path(self.store.directory.path(), self.database_number))?;
         self.store.switch_database(self.database_number)
     }
 }
 
-impl Drop for Restore {
+impl Drop for SnapshotRestore {
     fn drop(&mut self) {
         if self.staging_directory.exists() {
             // Remove the received files. Errors are ignored, because the next start removes the directory.

@@ -13,7 +13,7 @@ use seams::saturating;
 use super::RocksInner;
 use super::checksums::{FileDigest, checksum_mismatch, matches_recorded_checksum, table_files};
 use super::snapshots::StoredSnapshot;
-use crate::{DataKind, FileEntry, ScrubItem, ScrubStep, SnapshotSource, StorageFault, Table};
+use crate::{FileEntry, ScrubItem, ScrubStep, SnapshotSource, StorageFault, StoredDataKind, Table};
 
 /// Bytes of keys and values that one step of a row scan reads.
 const SCAN_BYTES_PER_STEP: usize = 256 << 10;
@@ -49,7 +49,7 @@ pub(super) fn scrub_items(store: &Arc<RocksInner>) -> Result<Vec<ScrubItem>, Sto
         items.extend(snapshot_only_files.map(|file| snapshot_file_scrub_item(Arc::downgrade(snapshot), file.clone())));
     }
     items.extend(store.snapshots.take_startup_fault().map(|fault| ScrubItem {
-        kind: DataKind::Snapshot,
+        kind: StoredDataKind::Snapshot,
         name: "snapshot/unreadable".to_owned(),
         size_bytes: 0,
         verify_next_chunk: Box::new(move || Err(fault.clone())),
@@ -61,7 +61,7 @@ pub(super) fn scrub_items(store: &Arc<RocksInner>) -> Result<Vec<ScrubItem>, Sto
 /// column families, which makes RocksDB read every MANIFEST record.
 fn manifest_scrub_item(store: Weak<RocksInner>) -> ScrubItem {
     let step = move || {
-        let store = store.upgrade().ok_or(StorageFault::Stopped)?;
+        let store = store.upgrade().ok_or(StorageFault::EngineClosed)?;
         let path = &store.database().path;
         let read = || DB::list_cf(&Options::default(), path);
         // Retry once, because the first read may have raced with RocksDB switching to a new MANIFEST.
@@ -69,7 +69,7 @@ fn manifest_scrub_item(store: Weak<RocksInner>) -> ScrubItem {
         Ok(ScrubStep::final_step(0))
     };
     ScrubItem {
-        kind: DataKind::Tables,
+        kind: StoredDataKind::Tables,
         name: "tables/MANIFEST".to_owned(),
         size_bytes: 0,
         verify_next_chunk: Box::new(step),
@@ -85,13 +85,13 @@ fn sst_file_scrub_item(store: Weak<RocksInner>, path: PathBuf, file: TableFile, 
         };
         verify_next_chunk(&mut digest, &path, is_intact).or_else(|fault| {
             // Report the fault only if the file is still in use, because a compaction or a restore may have deleted it.
-            let store = store.upgrade().ok_or(StorageFault::Stopped)?;
+            let store = store.upgrade().ok_or(StorageFault::EngineClosed)?;
             let database = store.database();
             let is_in_use = path.starts_with(&database.path) && table_files(&database, &path)?.contains_key(&file.name);
             if is_in_use { Err(fault) } else { Ok(ScrubStep::final_step(0)) }
         })
     };
-    ScrubItem { kind: DataKind::Tables, name, size_bytes: bytes, verify_next_chunk: Box::new(step) }
+    ScrubItem { kind: StoredDataKind::Tables, name, size_bytes: bytes, verify_next_chunk: Box::new(step) }
 }
 
 fn snapshot_file_scrub_item(snapshot: Weak<StoredSnapshot>, file: FileEntry) -> ScrubItem {
@@ -105,7 +105,7 @@ fn snapshot_file_scrub_item(snapshot: Weak<StoredSnapshot>, file: FileEntry) -> 
         }
         step
     };
-    ScrubItem { kind: DataKind::Snapshot, name, size_bytes: bytes, verify_next_chunk: Box::new(step) }
+    ScrubItem { kind: StoredDataKind::Snapshot, name, size_bytes: bytes, verify_next_chunk: Box::new(step) }
 }
 
 fn verify_next_chunk(
@@ -125,7 +125,7 @@ fn row_scan_scrub_item(store: Weak<RocksInner>, table: Table, bytes: usize) -> S
     let count = |bytes: usize| saturating::to_u64(bytes);
     let mut from = Vec::new();
     let step = move || {
-        let store = store.upgrade().ok_or(StorageFault::Stopped)?;
+        let store = store.upgrade().ok_or(StorageFault::EngineClosed)?;
         let (database, mut options, mut scanned) = (store.database(), ReadOptions::default(), 0);
         options.fill_cache(false);
         let mut rows = database.raw_iterator_cf_opt(database.column_family(table), options);
@@ -139,5 +139,5 @@ fn row_scan_scrub_item(store: Weak<RocksInner>, table: Table, bytes: usize) -> S
         Ok(ScrubStep { bytes_read: count(scanned), is_last: !rows.valid() })
     };
     let name = format!("tables/{}", table.name());
-    ScrubItem { kind: DataKind::Tables, name, size_bytes: count(bytes), verify_next_chunk: Box::new(step) }
+    ScrubItem { kind: StoredDataKind::Tables, name, size_bytes: count(bytes), verify_next_chunk: Box::new(step) }
 }

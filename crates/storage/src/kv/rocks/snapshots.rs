@@ -26,7 +26,7 @@ use super::checksums::{FileDigest, ReadOnlyDatabase, matches_recorded_checksum};
 use crate::{
     StorageFault, directory,
     directory::PARTIAL_SUFFIX,
-    kv::SNAPSHOTS_RETAINED,
+    kv::RETAINED_SNAPSHOTS_MAX,
     snapshot::{FileEntry, Manifest, SnapshotSource},
     uncached,
 };
@@ -64,12 +64,12 @@ pub(super) struct StoredSnapshot {
 impl Snapshots {
     /// Opens the stored snapshots, and removes unfinished, surplus and unreadable ones.
     pub(super) fn open(path: PathBuf) -> Result<Self, StorageFault> {
-        directory::create(&path)?;
+        directory::create_durably(&path)?;
         directory::remove_partial_files(&path)?;
         // Remove the `trash` directory, into which release 0.4.0 moved files before deleting them.
         drop(directory::remove(&path.with_file_name("trash")));
         let mut numbers = snapshot_numbers(&path)?;
-        let surplus = numbers.len().saturating_sub(SNAPSHOTS_RETAINED);
+        let surplus = numbers.len().saturating_sub(RETAINED_SNAPSHOTS_MAX);
         for number in numbers.drain(..surplus) {
             directory::remove(&path.join(number.to_string()))?;
         }
@@ -130,12 +130,12 @@ impl Snapshots {
         );
         directory::replace_file(&partial.join(MANIFEST_FILE), &manifest.encode())?;
         directory::replace_file(&partial.join(VERIFIED_MARKER_FILE), manifest.digest().to_hex().as_bytes())?;
-        directory::sync_all(&partial)?;
+        directory::sync_directory_and_files(&partial)?;
         directory::rename(&partial, &path)?;
         let new_snapshot = Arc::new(StoredSnapshot::new(number, path, manifest, true));
         let mut stored_snapshots = self.stored_snapshots.lock();
         stored_snapshots.push(Arc::clone(&new_snapshot));
-        let surplus = stored_snapshots.len().saturating_sub(SNAPSHOTS_RETAINED);
+        let surplus = stored_snapshots.len().saturating_sub(RETAINED_SNAPSHOTS_MAX);
         for old in stored_snapshots.drain(..surplus) {
             old.is_superseded.store(true, Ordering::Release);
         }
@@ -239,7 +239,7 @@ fn build_manifest(path: &Path, label: Bytes, previous: Option<&StoredSnapshot>) 
     let (mut files, mut are_blocks_intact) = (Vec::new(), None);
     let mut new_hash = |name: &str, file: &Path| {
         let Some(database) = &database else { return Ok(None) };
-        let Some(digest) = none_if_corrupt(digest_throttled(file))? else { return Ok(None) };
+        let Some(digest) = none_if_corrupt(hash_file_throttled(file))? else { return Ok(None) };
         let Some(written) = database.files.get(name) else { return Ok(Some(digest.hash())) };
         if written.crc32c.is_none() && are_blocks_intact.is_none() {
             // The file has no CRC32C, so check block checksums instead. Do this only once, because RocksDB can verify
@@ -271,7 +271,7 @@ fn none_if_corrupt<T>(outcome: Result<T, StorageFault>) -> Result<Option<T>, Sto
 
 /// Computes a file's digest at about half speed, because snapshots are rarely urgent and the Raft log needs the disk
 /// bandwidth.
-fn digest_throttled(file: &Path) -> Result<FileDigest, StorageFault> {
+fn hash_file_throttled(file: &Path) -> Result<FileDigest, StorageFault> {
     let mut digest = FileDigest::default();
     loop {
         let started_at = Instant::now();

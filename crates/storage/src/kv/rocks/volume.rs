@@ -24,8 +24,8 @@ const QUARANTINE_DIRECTORY: &str = "quarantine";
 pub struct RocksVolume {
     /// The directory of the store.
     pub path: PathBuf,
-    /// The file that [`KvVolume::read_record`] reads. It is outside the store's directory.
-    pub record_path: PathBuf,
+    /// The file that [`KvVolume::read_volume_metadata`] reads. It is outside the store's directory.
+    pub metadata_file_path: PathBuf,
     /// Identifies the cluster and node that own the store. Passed to [`RocksKv::open`].
     pub identity: Vec<u8>,
     /// The options of the store.
@@ -38,7 +38,7 @@ impl RocksVolume {
             self.path.join(format!("{QUARANTINE_DIRECTORY}{PARTIAL_SUFFIX}")),
             self.path.join(QUARANTINE_DIRECTORY),
         );
-        directory::create(&partial)?;
+        directory::create_durably(&partial)?;
         for name in directory::list_names(&self.path)? {
             if name.starts_with(DATABASE_DIRECTORY_PREFIX)
                 || [CURRENT_DATABASE_FILE, SNAPSHOTS_DIRECTORY].contains(&name.as_str())
@@ -87,12 +87,12 @@ impl KvVolume for RocksVolume {
         remove_atomically(&self.path.join(SNAPSHOTS_DIRECTORY))
     }
 
-    fn read_record(&self) -> Result<Option<Vec<u8>>, StorageFault> {
-        directory::read_optional(&self.record_path)
+    fn read_volume_metadata(&self) -> Result<Option<Vec<u8>>, StorageFault> {
+        directory::read_optional(&self.metadata_file_path)
     }
 
-    fn write_record(&self, content: &[u8]) -> Result<(), StorageFault> {
-        directory::replace_file(&self.record_path, content)
+    fn write_volume_metadata(&self, content: &[u8]) -> Result<(), StorageFault> {
+        directory::replace_file(&self.metadata_file_path, content)
     }
 }
 
@@ -100,7 +100,7 @@ fn link_tree(from: &Path, to: &Path) -> Result<(), StorageFault> {
     if !from.is_dir() {
         return fs::hard_link(from, to).map_err(|error| StorageFault::from_io(error, "quarantining a file", from));
     }
-    directory::create(to)?;
+    directory::create_durably(to)?;
     directory::list_names(from)?.iter().try_for_each(|name| link_tree(&from.join(name), &to.join(name)))?;
     directory::sync(to)
 }

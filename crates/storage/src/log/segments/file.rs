@@ -48,11 +48,11 @@ pub(super) struct SegmentHeader {
     /// [`frame_start_marker`].
     pub(super) salt: u64,
     /// Offset at which the previous segment ended.
-    pub(super) previous_segment_end: u64,
+    pub(super) previous_segment_end_offset: u64,
     /// The range of indices that the log held, encoded by [`super::LogIndexRange::to_bytes`].
     pub(super) index_range: [u8; 16],
     /// The log's metadata as (key code, value) pairs, sorted by [`crate::MetaKey::code`].
-    pub(super) meta: Vec<(u8, Vec<u8>)>,
+    pub(super) log_metadata_pairs: Vec<(u8, Vec<u8>)>,
 }
 
 /// Returns the path of the segment file with this number.
@@ -79,7 +79,7 @@ pub(super) struct ScannedSegment {
 /// Syncs a segment and evicts it from the page cache, so that later reads return only what is really on disk. Without
 /// direct I/O, the cache may contain a frame that a killed process never synced, or a frame whose sync failed but that
 /// Linux treats as written.
-pub(super) fn sync_and_evict(directory: &Path, number: u64) -> Result<(), StorageFault> {
+pub(super) fn sync_and_evict_from_page_cache(directory: &Path, number: u64) -> Result<(), StorageFault> {
     let path = segment_path(directory, number);
     let evict = |file: File| {
         file.sync_data()?;
@@ -116,7 +116,7 @@ pub(super) struct ActiveSegment {
     end_offset: usize,
     /// The file offset up to which blocks have been written, either with frames or with zero padding.
     initialised_end_offset: usize,
-    capacity: usize,
+    capacity_bytes: usize,
     tail: TailBuffer,
 }
 
@@ -149,7 +149,7 @@ impl ActiveSegment {
             salt: header.salt,
             end_offset: 0,
             initialised_end_offset: 0,
-            capacity,
+            capacity_bytes: capacity,
             tail: TailBuffer::default(),
         };
         active.tail.reserve(content.len()).extend_from_slice(&content);
@@ -174,7 +174,7 @@ impl ActiveSegment {
 
     /// Whether a frame of this length still fits.
     pub(super) fn has_room_for(&self, length: usize) -> bool {
-        self.end_offset.next_multiple_of(BLOCK_BYTES).saturating_add(length + BLOCK_BYTES) <= self.capacity
+        self.end_offset.next_multiple_of(BLOCK_BYTES).saturating_add(length + BLOCK_BYTES) <= self.capacity_bytes
     }
 
     /// Appends `ops` as one frame and syncs it. Returns the byte range of each checksummed record in the file, in
@@ -187,7 +187,7 @@ impl ActiveSegment {
         let begin = self.end_offset;
         let end = begin + length.next_multiple_of(frame::ALIGNMENT);
         assert!(begin.is_multiple_of(frame::ALIGNMENT), "recovery looks for frames only at aligned offsets");
-        assert!(end <= self.capacity, "a frame fits into its segment");
+        assert!(end <= self.capacity_bytes, "a frame fits into its segment");
         let marker = frame_start_marker(self.salt, begin);
         let buffer = self.tail.reserve(length + frame::ALIGNMENT);
         let mut records = frame::encode(buffer, marker, ops);
@@ -222,7 +222,7 @@ impl ActiveSegment {
         // Zero-fill the following blocks only for a small write, because large writes would use up the zeroed blocks
         // too quickly to benefit.
         if from + length > self.initialised_end_offset && length <= ZERO_FILL_BYTES / 8 {
-            length = ZERO_FILL_BYTES.min(self.capacity - from);
+            length = ZERO_FILL_BYTES.min(self.capacity_bytes - from);
         }
         self.initialised_end_offset = self.initialised_end_offset.max(from + length);
         self.file
@@ -235,7 +235,7 @@ impl ActiveSegment {
 }
 
 /// Truncates a finished segment to the block that contains `end`, and so frees the unused space.
-pub(super) fn seal(path: &Path, end: usize) -> Result<(), StorageFault> {
+pub(super) fn truncate_finished_segment(path: &Path, end: usize) -> Result<(), StorageFault> {
     OpenOptions::new()
         .write(true)
         .open(path)

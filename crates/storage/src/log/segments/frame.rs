@@ -48,7 +48,7 @@ pub(super) fn encode<'a>(buffer: &mut Vec<u8>, marker: u64, ops: impl Iterator<I
                 buffer.push(PUT_TAG);
                 put_length(buffer, record::RECORD_HEADER_BYTES + record.len());
                 let from = buffer.len();
-                record::seal_into(buffer, *index, record);
+                record::append_with_checksum(buffer, *index, record);
                 records.push(from - begin..buffer.len() - begin);
             }
             LogOp::TruncateFrom(index) => put_index(buffer, TRUNCATE_TAG, *index),
@@ -76,7 +76,7 @@ pub(super) fn encode_raw(marker: u64, content: &[u8]) -> Vec<u8> {
 }
 
 fn put_length(buffer: &mut Vec<u8>, length: usize) {
-    buffer.extend_from_slice(&length_field(length));
+    buffer.extend_from_slice(&encode_length(length));
 }
 
 fn put_index(buffer: &mut Vec<u8>, kind: u8, index: u64) {
@@ -84,12 +84,12 @@ fn put_index(buffer: &mut Vec<u8>, kind: u8, index: u64) {
     buffer.extend_from_slice(&index.to_be_bytes());
 }
 
-fn length_field(length: usize) -> [u8; 4] {
+fn encode_length(length: usize) -> [u8; 4] {
     u32::try_from(length).expect("a group of batches is far below 4 GiB").to_be_bytes()
 }
 
 fn encode_header(marker: u64, length: usize, operations: &[u8]) -> [u8; HEADER_BYTES] {
-    let (marker, length) = (marker.to_be_bytes(), length_field(length));
+    let (marker, length) = (marker.to_be_bytes(), encode_length(length));
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&marker);
     hasher.update(&length);
@@ -129,7 +129,7 @@ pub(super) fn decode(content: &Bytes, operations: Range<usize>) -> Option<Vec<(L
             PUT_TAG => {
                 let range = length_at(content, take(&mut offset, 4)?).and_then(|length| take(&mut offset, length))?;
                 let index = u64::from_be_bytes(*content[range.clone()].first_chunk()?);
-                let record = record::unseal(index, &content.slice(range.clone())).ok()?;
+                let record = record::verify_and_decode(index, &content.slice(range.clone())).ok()?;
                 (LogOp::Put { index, record }, range)
             }
             TRUNCATE_TAG | PURGE_TAG => {

@@ -6,7 +6,7 @@ use seams::saturating;
 
 /// The location of a checksummed record in a segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct RecordPosition {
+pub(super) struct RecordDiskPosition {
     pub(super) segment_number: u64,
     /// Offset of the record's first byte in the segment.
     pub(super) offset: u64,
@@ -16,12 +16,12 @@ pub(super) struct RecordPosition {
 
 /// The on-disk positions of a contiguous range of log entries.
 #[derive(Debug, Default)]
-pub(super) struct RecordPositions {
+pub(super) struct RecordDiskPositions {
     first_index: u64,
-    positions: VecDeque<RecordPosition>,
+    positions: VecDeque<RecordDiskPosition>,
 }
 
-impl RecordPosition {
+impl RecordDiskPosition {
     pub(super) fn new(segment: u64, range: &Range<usize>) -> Self {
         let (start, length) = (u64::try_from(range.start), u32::try_from(range.len()));
         Self {
@@ -32,7 +32,7 @@ impl RecordPosition {
     }
 }
 
-impl RecordPositions {
+impl RecordDiskPositions {
     /// Returns the range of log indices whose on-disk positions are recorded.
     pub(super) fn range(&self) -> Range<u64> {
         self.first_index..self.first_index + self.count()
@@ -42,13 +42,13 @@ impl RecordPositions {
         u64::try_from(self.positions.len()).expect("memory is smaller than 2^64 entries")
     }
 
-    pub(super) fn get(&self, index: u64) -> Option<RecordPosition> {
+    pub(super) fn get(&self, index: u64) -> Option<RecordDiskPosition> {
         self.positions.get(usize::try_from(index.checked_sub(self.first_index)?).ok()?).copied()
     }
 
     /// Records the on-disk position of a new entry. `index` must directly follow the last recorded index, unless the
     /// list is empty.
-    pub(super) fn put(&mut self, index: u64, position: RecordPosition) {
+    pub(super) fn put(&mut self, index: u64, position: RecordDiskPosition) {
         if self.positions.is_empty() {
             self.first_index = index;
         }

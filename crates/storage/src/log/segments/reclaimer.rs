@@ -21,7 +21,7 @@ pub(super) struct SegmentReclaimer {
 impl SegmentReclaimer {
     pub(super) fn start(shared: Arc<SegmentLogInner>) -> io::Result<Self> {
         let (queue, segments) = mpsc::channel();
-        let run = move || remove_all(&segments, &shared);
+        let run = move || remove_queued_segments(&segments, &shared);
         let thread = thread::Builder::new().name("log-reclaimer".to_owned()).spawn(run)?;
         Ok(Self { queue: Some(queue), thread: Some(thread) })
     }
@@ -36,9 +36,9 @@ impl SegmentReclaimer {
     }
 }
 
-fn remove_all(segments: &Receiver<PathBuf>, shared: &SegmentLogInner) {
+fn remove_queued_segments(segments: &Receiver<PathBuf>, shared: &SegmentLogInner) {
     for segment in segments {
-        if shared.poison.record_failure(directory::remove(&segment)).is_err() {
+        if shared.sticky_write_fault.record_failure(directory::remove(&segment)).is_err() {
             return;
         }
     }

@@ -18,12 +18,12 @@ pub(super) fn recover(directory: &Path, is_fresh: bool) -> Result<(DurableLog, O
     let numbers = segment_numbers(directory, is_fresh)?;
     let Some((&first, &last)) = numbers.first().zip(numbers.last()) else { return Ok((durable_log, None)) };
     // Sync only the last segment, because each earlier segment was synced before its successor was created.
-    file::sync_and_evict(directory, last)?;
+    file::sync_and_evict_from_page_cache(directory, last)?;
     let mut segment = file::read(directory, first)?;
     restore_from_header(&mut durable_log, &segment)?;
     for &number in &numbers[1..] {
         let next = file::read(directory, number)?;
-        let end = saturating::to_usize(next.header.previous_segment_end);
+        let end = saturating::to_usize(next.header.previous_segment_end_offset);
         replay(&mut durable_log, &segment, Some(end))?;
         check_header(&durable_log, &next)?;
         segment = next;
@@ -55,9 +55,9 @@ fn restore_from_header(durable: &mut DurableLog, segment: &ScannedSegment) -> Re
     let extent = LogIndexRange::from_bytes(&segment.header.index_range)
         .ok_or_else(|| corruption_fault(segment, 0, "the extent is invalid"))?;
     durable.index_range = extent;
-    for (code, value) in &segment.header.meta {
+    for (code, value) in &segment.header.log_metadata_pairs {
         let key = MetaKey::from_code(*code).ok_or_else(|| corruption_fault(segment, 0, "unknown metadata"))?;
-        durable.meta.insert(key, Bytes::copy_from_slice(value));
+        durable.metadata_by_key.insert(key, Bytes::copy_from_slice(value));
     }
     Ok(())
 }
@@ -115,7 +115,9 @@ fn has_valid_frame_after(segment: &ScannedSegment, offset: usize) -> bool {
 
 fn check_header(durable: &DurableLog, next: &ScannedSegment) -> Result<(), StorageFault> {
     let expected = durable.next_segment_header(next.header.number, 0);
-    if (expected.index_range, &expected.meta) == (next.header.index_range, &next.header.meta) {
+    if (expected.index_range, &expected.log_metadata_pairs)
+        == (next.header.index_range, &next.header.log_metadata_pairs)
+    {
         return Ok(());
     }
     Err(corruption_fault(next, 0, "its start does not match the end of the preceding segments"))
@@ -124,7 +126,7 @@ fn check_header(durable: &DurableLog, next: &ScannedSegment) -> Result<(), Stora
 /// Checks that every entry in the log's index range was found in a segment.
 fn check_no_missing_entries(durable: &DurableLog, directory: &Path) -> Result<(), StorageFault> {
     let Some((begin, last)) = durable.index_range.bounds() else { return Ok(()) };
-    let indexed_range = durable.positions.range();
+    let indexed_range = durable.record_disk_positions.range();
     if indexed_range == (begin..durable.index_range.end()) {
         return Ok(());
     }

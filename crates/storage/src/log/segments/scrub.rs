@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{SegmentLogInner, file, frame};
 use crate::uncached::{self, BLOCK_BYTES};
-use crate::{DataKind, ScrubItem, ScrubStep, StorageFault};
+use crate::{ScrubItem, ScrubStep, StorageFault, StoredDataKind};
 
 /// The number of bytes that the scrub reads from a segment at a time. It reads more if a single frame is longer.
 const READ_CHUNK_BYTES: usize = 1 << 20;
@@ -14,20 +14,24 @@ const READ_CHUNK_BYTES: usize = 1 << 20;
 /// frames that are already durable.
 pub(super) fn scrub_items(log: &Arc<SegmentLogInner>) -> Vec<ScrubItem> {
     let durable_log = log.lock_durable_log();
-    let items = durable_log.segments.iter().map(|(&number, segment)| {
+    let items = durable_log.segments_by_number.iter().map(|(&number, segment)| {
         let mut cursor =
             FrameCursor { path: segment.path.clone(), salt: segment.salt, offset: 0, end_offset: segment.end_offset };
         let log = Arc::downgrade(log);
         let step = move || {
             cursor.verify_next().or_else(|fault| {
-                let is_purged =
-                    !log.upgrade().ok_or(StorageFault::Stopped)?.lock_durable_log().segments.contains_key(&number);
+                let is_purged = !log
+                    .upgrade()
+                    .ok_or(StorageFault::EngineClosed)?
+                    .lock_durable_log()
+                    .segments_by_number
+                    .contains_key(&number);
                 if is_purged { Ok(ScrubStep::final_step(0)) } else { Err(fault) }
             })
         };
         let name = format!("log/{number:020}");
         ScrubItem {
-            kind: DataKind::Log,
+            kind: StoredDataKind::Log,
             name,
             size_bytes: to_u64(segment.end_offset),
             verify_next_chunk: Box::new(step),

@@ -18,7 +18,8 @@ use crate::base::keys::{KeyService, PartyFiles};
 
 /// The characters that are valid in a party name but not on every file system, as
 /// `(character, percent escape, one-byte substitute)`. Party names never contain `%` or a substitute.
-const ESCAPES: [(&str, &str, &str); 4] = [("/", "%2F", "~"), (":", "%3A", "="), ("*", "%2A", "@"), ("\"", "%22", "^")];
+const FILE_NAME_ESCAPES: [(&str, &str, &str); 4] =
+    [("/", "%2F", "~"), (":", "%3A", "="), ("*", "%2A", "@"), ("\"", "%22", "^")];
 /// The maximum length of a key file's stem, given that file systems limit a file name to 255 bytes.
 const STEM_BYTES_MAX: usize = 255 - ".key".len();
 
@@ -34,25 +35,28 @@ impl KeyDirectory {
     /// # Errors
     /// Fails if the stem does not decode to a valid party name.
     pub fn party_name_from_stem(stem: &str) -> Result<String, client::NameFault> {
-        let unescaped_name = ESCAPES
+        let unescaped_name = FILE_NAME_ESCAPES
             .iter()
             .fold(stem.to_owned(), |text, (character, _, substitute)| text.replace(substitute, character));
         let stem = if Self::file_stem_for(&unescaped_name) == stem { unescaped_name.as_str() } else { stem };
         let unescape = |text: String, (character, escape, _): &(&str, &str, &str)| {
             text.replace(escape, character).replace(&escape.to_ascii_lowercase(), character)
         };
-        AddressBook::valid_name(&ESCAPES.iter().fold(stem.to_owned(), unescape))
+        AddressBook::valid_name(&FILE_NAME_ESCAPES.iter().fold(stem.to_owned(), unescape))
     }
 
     /// Returns the file stem for a party name. Special characters are percent-escaped, or replaced with one-byte
     /// substitutes if escaping would make the file name too long.
     pub(crate) fn file_stem_for(name: &str) -> String {
-        let escaped_name =
-            ESCAPES.iter().fold(name.to_owned(), |text, (character, escape, _)| text.replace(character, escape));
+        let escaped_name = FILE_NAME_ESCAPES
+            .iter()
+            .fold(name.to_owned(), |text, (character, escape, _)| text.replace(character, escape));
         if escaped_name.len() <= STEM_BYTES_MAX {
             return escaped_name;
         }
-        ESCAPES.iter().fold(name.to_owned(), |text, (character, _, substitute)| text.replace(character, substitute))
+        FILE_NAME_ESCAPES
+            .iter()
+            .fold(name.to_owned(), |text, (character, _, substitute)| text.replace(character, substitute))
     }
 
     /// Locks the directory, so that other desks neither read a partly written key nor create a duplicate. Returns
@@ -63,7 +67,7 @@ impl KeyDirectory {
 
     /// Returns the paths of the party files by party name, including party files next to the target of a symlinked key
     /// file.
-    pub(crate) fn party_paths(&self) -> Result<BTreeMap<String, PathBuf>, DeskFault> {
+    pub(crate) fn party_file_paths_by_name(&self) -> Result<BTreeMap<String, PathBuf>, DeskFault> {
         let links = self.list_files(".key", |path| path.is_symlink() && !is_policy_key(path))?.into_iter();
         let linked_party_files = links.filter_map(|(name, path)| Some((name, PartyFile::locate(&path).ok()??)));
         Ok(linked_party_files.chain(self.list_files(".party", |path| !is_unrelated_file(path))?).collect())
@@ -124,7 +128,7 @@ impl KeyService for KeyDirectory {
             };
             signers.insert(name, Arc::new(Key::load(&path).map_err(directory_error)?));
         }
-        if signers.is_empty() && self.party_paths()?.is_empty() {
+        if signers.is_empty() && self.party_file_paths_by_name()?.is_empty() {
             tracing::info!(folder = %self.0.display(), "no NAME.key files found: the desk cannot act for any party until a key is created");
         }
         Ok(signers)
@@ -134,14 +138,14 @@ impl KeyService for KeyDirectory {
         let load = |(name, path): (String, PathBuf)| {
             (name, PartyFile::load(&path).map_err(|fault| DeskFault::InvalidSettings(fault.to_string())))
         };
-        Ok(self.party_paths()?.into_iter().map(load).collect())
+        Ok(self.party_file_paths_by_name()?.into_iter().map(load).collect())
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
         let name = AddressBook::valid_name(name).map_err(|fault| DeskFault::InvalidSettings(fault.to_string()))?;
         LocalDisk.create_directory(&self.0).map_err(|fault| DeskFault::file(&self.0, fault))?;
         let _lock = self.lock();
-        let mut existing = self.founding_key_paths()?.into_iter().chain(self.party_paths()?);
+        let mut existing = self.founding_key_paths()?.into_iter().chain(self.party_file_paths_by_name()?);
         if let Some((_, path)) = existing.find(|(other, _)| AddressBook::is_same_name(other, &name)) {
             return Err(DeskFault::InUse(path));
         }

@@ -75,7 +75,7 @@ impl DeskDisk for LocalDisk {
     }
 
     fn open_database(&self, path: &Path) -> rusqlite::Result<SharedDatabase> {
-        let may_have_stale_wal = is_newer_than_wal(path);
+        let may_have_stale_wal = is_database_newer_than_wal(path);
         let connection = Connection::open(path)?;
         connection.busy_timeout(LOCK_TIMEOUT)?;
         if may_have_stale_wal {
@@ -105,7 +105,7 @@ impl DeskDisk for LocalDisk {
 
 /// Whether the database file is newer than the write-ahead log left by a crash. This happens, for example, if the
 /// database was restored from a backup.
-fn is_newer_than_wal(path: &Path) -> bool {
+fn is_database_newer_than_wal(path: &Path) -> bool {
     let (Ok(database), Ok(log)) = (fs::metadata(path), fs::metadata(path.with_extension("sqlite-wal"))) else {
         return false;
     };

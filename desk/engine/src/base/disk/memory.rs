@@ -26,7 +26,7 @@ pub struct MemoryDisk {
     /// The files whose removal is not durable yet.
     unsynced_removals: Arc<Mutex<MemoryFiles>>,
     /// The source of random job delays. If `None`, jobs run immediately.
-    delay_entropy: Option<Arc<dyn Entropy>>,
+    job_delay_entropy: Option<Arc<dyn Entropy>>,
 }
 
 type MemoryFiles = BTreeMap<PathBuf, MemoryFile>;
@@ -43,7 +43,7 @@ impl MemoryDisk {
     /// interleave with them.
     #[must_use]
     pub fn with_delays(entropy: Arc<dyn Entropy>) -> Self {
-        Self { delay_entropy: Some(entropy), ..Self::default() }
+        Self { job_delay_entropy: Some(entropy), ..Self::default() }
     }
 
     /// Returns a new disk with only this disk's durable contents, as after a power failure or a volume snapshot.
@@ -59,14 +59,14 @@ impl MemoryDisk {
         Ok(Self {
             files: Arc::new(Mutex::new(files)),
             unsynced_removals: Arc::default(),
-            delay_entropy: self.delay_entropy.clone(),
+            job_delay_entropy: self.job_delay_entropy.clone(),
         })
     }
 
     /// Returns a random delay for the next job, or `None` if the job should run immediately.
     fn next_job_delay(&self) -> Option<Duration> {
         let mut random = [0];
-        self.delay_entropy.as_ref()?.fill(&mut random);
+        self.job_delay_entropy.as_ref()?.fill(&mut random);
         let [random] = random;
         (random % 4 == 0).then(|| Duration::from_millis(u64::from(random / 32)))
     }

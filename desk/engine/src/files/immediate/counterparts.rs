@@ -36,42 +36,42 @@ pub(in crate::files) const SCHEMA_SQL: &str = "
     CREATE INDEX paid_by_moves ON paid (moves, day);";
 
 /// The maximum number of instructions that one query examines when it searches for the counterparty's side of a trade.
-const CANDIDATES_MAX: u32 = 100;
+const COUNTERPART_CANDIDATES_MAX: u32 = 100;
 
 /// The result of searching for the counterparty's side of a message.
 #[derive(Debug, Clone)]
-pub(in crate::files) enum Counterpart {
+pub(in crate::files) enum CounterpartMatch {
     /// Another message in the file has matching terms.
     MatchingTerms { line: u64, instruction: SettlementReference, related_lines: RelatedLines },
     /// Another unpaired message in the file has the same trade reference but different terms.
     DifferentTerms { line: u64, mismatch: TradeDifference, legs: Vec<Leg>, date: String },
     /// The counterparty has instructed the same legs under a different reference. Contains that reference.
-    OtherReference(String),
+    DifferentReference(String),
     /// A party other than the expected counterparty has proposed a trade to the message's party under the same
     /// reference.
-    OtherParty(Party),
+    UnexpectedProposer(Party),
 }
 
 /// One party's side of a trade, as stored in the `sides` table.
-struct IndexedSide {
-    line: u64,
+struct IndexedTradeSide {
+    line_number: u64,
     party: Party,
     counterparty: Party,
     trade_reference: String,
     terms_hash: [u8; 32],
-    occurrence_number: i64,
+    rank_among_duplicates: i64,
     instruction_reference: String,
     content_hash: [u8; 32],
     legs_hash: [u8; 32],
     legs: Vec<Leg>,
-    date: String,
+    settlement_date: String,
     is_face_amount: bool,
 }
 
 impl FileIndex {
     /// Adds a message to the index, unless its instruction is already indexed.
     pub(in crate::files) fn record_side(&self, line: &PlannedLine) -> Result<()> {
-        let (Ok(plan), Some(keys), [name]) = (&line.plan, &line.message, line.identities.as_slice()) else {
+        let (Ok(plan), Some(keys), [name]) = (&line.plan, &line.iso_message, line.identities.as_slice()) else {
             return Ok(());
         };
         let mut parties = plan.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]);
@@ -86,7 +86,7 @@ impl FileIndex {
             counterparty.as_bytes(),
             plain_text(name.trade_reference.as_str()),
             hash_legs(&plan.legs, &format!("{date} {}", keys.is_face_amount)),
-            plain_text(name.own_reference().as_str()),
+            plain_text(name.identifying_reference().as_str()),
             content_hash(line),
             hash_legs(&plan.legs, ""),
             canonical_bytes(&plan.legs),
@@ -103,7 +103,7 @@ impl FileIndex {
         for leg in &record.legs {
             let Some(reference) = references_used_by(record, &leg.payer).next() else { continue };
             let legs_hash = hash_legs(&record.legs, "");
-            if record.event == EventKind::Paid {
+            if record.event_kind == EventKind::Paid {
                 let day = zone.date_at(record.time).to_string();
                 self.execute("INSERT INTO paid VALUES (?, ?, ?)", params![legs_hash, day, reference.as_str()])?;
             } else if record.status() == SettlementStatus::Open {
@@ -116,7 +116,7 @@ impl FileIndex {
     }
 
     /// Removes the earliest indexed payment that matches `leg` on or after the day `from`, and returns its reference.
-    pub(in crate::files) fn take_payment(&self, leg: &Leg, from: CalendarDay) -> Result<Option<String>> {
+    pub(in crate::files) fn take_matching_payment(&self, leg: &Leg, from: CalendarDay) -> Result<Option<String>> {
         let take =
             "DELETE FROM paid WHERE rowid = (SELECT rowid FROM paid WHERE moves = ? AND day >= ? ORDER BY day LIMIT 1)
                     RETURNING reference";
@@ -160,14 +160,14 @@ impl FileIndex {
         Ok(None)
     }
 
-    pub(in crate::files) fn find_counterpart(&self, name: &LineIdentity) -> Result<Option<Counterpart>> {
+    pub(in crate::files) fn find_counterpart(&self, name: &LineIdentity) -> Result<Option<CounterpartMatch>> {
         let Some(own_side) = self.find_side(name)? else { return Ok(None) };
         if let Some(equal) = self.find_paired_side(&own_side)? {
             let counterpart_related_lines =
                 self.lines_with_reference(&equal.instruction_reference, &equal.party, &equal.content_hash)?;
             let instruction = equal.instruction_reference.parse().map_err(|fault| conversion_error(Box::new(fault)))?;
-            return Ok(Some(Counterpart::MatchingTerms {
-                line: equal.line,
+            return Ok(Some(CounterpartMatch::MatchingTerms {
+                line: equal.line_number,
                 instruction,
                 related_lines: counterpart_related_lines,
             }));
@@ -179,86 +179,87 @@ impl FileIndex {
         // Require both parties to match unless the message has a common id (`CmonId`), because unrelated firms may use
         // the same instruction ids.
         opposing_sides.retain(|side| {
-            name.has_common_id || (side.party, side.counterparty) == (own_side.counterparty, own_side.party)
+            name.has_common_trade_id || (side.party, side.counterparty) == (own_side.counterparty, own_side.party)
         });
         if let Some(side) = self.first_unpaired_side(opposing_sides)? {
             let mismatch = match side.legs_hash == own_side.legs_hash {
-                true if side.is_face_amount != own_side.is_face_amount => TradeDifference::QuantityKind,
-                true if side.date == own_side.date => return Ok(None),
+                true if side.is_face_amount != own_side.is_face_amount => TradeDifference::UnitsVersusFaceAmount,
+                true if side.settlement_date == own_side.settlement_date => return Ok(None),
                 _ => first_difference(&own_side.party, &own_side.legs, &side.legs),
             };
-            return Ok(Some(Counterpart::DifferentTerms {
-                line: side.line,
+            return Ok(Some(CounterpartMatch::DifferentTerms {
+                line: side.line_number,
                 mismatch,
                 legs: side.legs,
-                date: side.date,
+                date: side.settlement_date,
             }));
         }
         self.find_near_match(&own_side)
     }
 
-    fn find_near_match(&self, own_side: &IndexedSide) -> Result<Option<Counterpart>> {
+    fn find_near_match(&self, own_side: &IndexedTradeSide) -> Result<Option<CounterpartMatch>> {
         let (party, counterparty) = (own_side.party.as_bytes(), own_side.counterparty.as_bytes());
         let same_legs = self.query_sides("moves = ? AND party = ?", params![own_side.legs_hash, counterparty])?;
         if let Some(side) =
             self.first_unpaired_side(same_legs)?.filter(|side| side.trade_reference != own_side.trade_reference)
         {
-            return Ok(Some(Counterpart::OtherReference(side.trade_reference)));
+            return Ok(Some(CounterpartMatch::DifferentReference(side.trade_reference)));
         }
         // Exclude proposals that another message in the file refers to.
         let query = "SELECT trade FROM (SELECT trade FROM proposed WHERE moves = ?1 AND party = ?2 LIMIT ?4) AS open
                      WHERE NOT EXISTS (SELECT 1 FROM sides WHERE sides.trade = open.trade AND sides.party = ?3)";
-        let row = params![own_side.legs_hash, counterparty, party, CANDIDATES_MAX];
+        let row = params![own_side.legs_hash, counterparty, party, COUNTERPART_CANDIDATES_MAX];
         if let Some(trade) = self.0.prepare_cached(query)?.query_row(row, |row| row.get(0)).optional()? {
-            return Ok(Some(Counterpart::OtherReference(trade)));
+            return Ok(Some(CounterpartMatch::DifferentReference(trade)));
         }
         let mut query =
             self.0.prepare_cached("SELECT party FROM proposed WHERE trade = ? AND other = ? AND party != ?")?;
         let third = query
             .query_row(params![own_side.trade_reference, party, counterparty], |row| decode_column(row, 0))
             .optional()?;
-        Ok(third.map(Counterpart::OtherParty))
+        Ok(third.map(CounterpartMatch::UnexpectedProposer))
     }
 
-    fn first_unpaired_side(&self, sides: Vec<IndexedSide>) -> Result<Option<IndexedSide>> {
+    fn first_unpaired_side(&self, sides: Vec<IndexedTradeSide>) -> Result<Option<IndexedTradeSide>> {
         for side in sides {
             let stop =
                 self.lines_with_reference(&side.instruction_reference, &side.party, &side.content_hash)?.blocking_line;
-            if !matches!(stop, Some((_, LineEffect::Cancels))) && self.find_paired_side(&side)?.is_none() {
+            if !matches!(stop, Some((_, LineEffect::CancelsInstruction))) && self.find_paired_side(&side)?.is_none() {
                 return Ok(Some(side));
             }
         }
         Ok(None)
     }
 
-    fn find_paired_side(&self, side: &IndexedSide) -> Result<Option<IndexedSide>> {
-        let key = params![side.trade_reference, side.counterparty.as_bytes(), side.terms_hash, side.occurrence_number];
+    fn find_paired_side(&self, side: &IndexedTradeSide) -> Result<Option<IndexedTradeSide>> {
+        let key =
+            params![side.trade_reference, side.counterparty.as_bytes(), side.terms_hash, side.rank_among_duplicates];
         Ok(self.query_sides("trade = ? AND party = ? AND terms = ? AND rank = ?", key)?.pop())
     }
 
-    fn find_side(&self, name: &LineIdentity) -> Result<Option<IndexedSide>> {
-        let key = params![plain_text(name.own_reference().as_str()), name.party.as_bytes()];
+    fn find_side(&self, name: &LineIdentity) -> Result<Option<IndexedTradeSide>> {
+        let key = params![plain_text(name.identifying_reference().as_str()), name.party.as_bytes()];
         Ok(self.query_sides("instruction = ? AND party = ?", key)?.pop())
     }
 
-    fn query_sides(&self, condition: &str, values: impl Params) -> Result<Vec<IndexedSide>> {
+    fn query_sides(&self, condition: &str, values: impl Params) -> Result<Vec<IndexedTradeSide>> {
         let side = |row: &Row<'_>| {
-            Ok(IndexedSide {
-                line: row.get::<_, i64>(0)?.unsigned_abs(),
+            Ok(IndexedTradeSide {
+                line_number: row.get::<_, i64>(0)?.unsigned_abs(),
                 party: decode_column(row, 1)?,
                 counterparty: decode_column(row, 2)?,
                 trade_reference: row.get(3)?,
                 terms_hash: row.get(4)?,
-                occurrence_number: row.get(5)?,
+                rank_among_duplicates: row.get(5)?,
                 instruction_reference: row.get(6)?,
                 content_hash: row.get(7)?,
                 legs_hash: row.get(8)?,
                 legs: decode_column(row, 9)?,
-                date: row.get(10)?,
+                settlement_date: row.get(10)?,
                 is_face_amount: row.get(11)?,
             })
         };
-        let query = format!("SELECT * FROM sides WHERE {condition} LIMIT {CANDIDATES_MAX}");
+        let query = format!("SELECT * FROM sides WHERE {condition} LIMIT {COUNTERPART_CANDIDATES_MAX}");
         self.0.prepare_cached(&query)?.query_map(values, side)?.collect()
     }
 }

@@ -7,14 +7,14 @@ use seams::saturating;
 use tokio::sync::Mutex;
 use trades::{DueStatus, LineStatus, TradeDifference, UnsettledReason};
 
-use super::counterparts::Counterpart;
+use super::counterparts::CounterpartMatch;
 use super::line_state::{LineIdentity, LineSettlement, instruction_reference};
 use super::matching::{LineSide, SideAction};
 use super::stops::NotDueReason;
 use crate::base::error::EngineError;
 use crate::base::keyed::EntryHandle;
 use crate::files::lines::FileSession;
-use crate::files::plan::{LineAction, LinePlan, LineStage, TradeSide, reference_taken_error};
+use crate::files::plan::{LineAction, LineExecutionStage, LinePlan, TradeSide, reference_taken_error};
 use crate::files::planned::PlannedLine;
 use crate::files::repeats::RelatedLines;
 use crate::files::report::LineReport;
@@ -29,11 +29,11 @@ impl FileSession {
             Some(report) => report,
             None => self.with_queued_status(self.execute_immediately(line).await),
         };
-        report.mark_if_local();
-        report.party = line.identities.first().filter(|_| line.message.is_some()).map(|name| name.party);
+        report.flag_unpublished_hold();
+        report.party = line.identities.first().filter(|_| line.iso_message.is_some()).map(|name| name.party);
         if report.error.is_some() {
             report.written_terms =
-                Some(Box::new((line.own_reference().map(str::to_owned), line.written_terms.clone())));
+                Some(Box::new((line.identifying_reference().map(str::to_owned), line.written_terms.clone())));
         }
         report
     }
@@ -45,8 +45,8 @@ impl FileSession {
             Err(error) => return Box::pin(self.report_invalid_line(line, error, report)).await,
         };
         report.description = Some(plan.description.clone());
-        match (self.process_line(line, plan, &mut report).await, line.response_line) {
-            (Ok(()), Some(responding_line)) if report.status == LineStatus::Open => {
+        match (self.process_line(line, plan, &mut report).await, line.proposal_response_line) {
+            (Ok(()), Some(responding_line)) if report.status == LineStatus::AwaitingCounterparty => {
                 report.add_remark(&format!("open until line {responding_line} is executed"));
                 report
             }
@@ -63,9 +63,10 @@ impl FileSession {
     /// For any other line, the report says whether an earlier proposal with its reference is still open.
     async fn report_invalid_line(&self, line: &PlannedLine, error: &EngineError, mut report: LineReport) -> LineReport {
         if line.is_cancellation_request() {
-            report.description = line.own_reference().map(|it| format!("{} is not cancelled", client::quoted_text(it)));
+            report.description =
+                line.identifying_reference().map(|it| format!("{} is not cancelled", client::quoted_text(it)));
         }
-        if line.own_reference().is_none() || line.belongs_to_other_party() || line.is_cancellation_request() {
+        if line.identifying_reference().is_none() || line.belongs_to_other_party() || line.is_cancellation_request() {
             return report.with_error(error.clone());
         }
         let Some(stop) = NotDueReason::for_line(line).filter(|_| line.due_status == DueStatus::Cancelled) else {
@@ -77,7 +78,7 @@ impl FileSession {
         report.description = Some("cancels the reference".to_owned());
         match self.prevent_settlement(line, &stop, &mut report).await {
             Ok(()) => report,
-            Err(_nothing_to_cancel) if report.reason == Some(UnsettledReason::InvalidReference) => {
+            Err(_nothing_to_cancel) if report.unsettled_reason == Some(UnsettledReason::InvalidReference) => {
                 report.with_error(error.clone())
             }
             Err(error) => report.with_error(error),
@@ -85,10 +86,10 @@ impl FileSession {
     }
 
     async fn has_open_proposal(&self, line: &PlannedLine) -> Result<bool, EngineError> {
-        let text = line.own_reference().unwrap_or_default();
+        let text = line.identifying_reference().unwrap_or_default();
         for party in self.reference_owners(text).await? {
-            let name = self.identity_for_reference(party, text, line.message.is_some()).await?;
-            let own_settlement = self.runner.matcher.line_settlements().own_settlement(&name, false).await?;
+            let name = self.identity_for_reference(party, text, line.iso_message.is_some()).await?;
+            let own_settlement = self.runner.matcher.line_settlements().find_for_line(&name, false).await?;
             if own_settlement.is_some_and(|own_settlement| own_settlement.status() == SettlementStatus::Open) {
                 return Ok(true);
             }
@@ -105,7 +106,7 @@ impl FileSession {
         if let Some(stop) = NotDueReason::for_line(line) {
             if let (LineAction::AwaitDelivery(leg, _), [name]) = (&plan.action, line.identities.as_slice()) {
                 Box::pin(self.match_receipt_to_delivery(line, name, leg, report)).await?;
-                if report.status == LineStatus::Settled || report.has_settled_before {
+                if report.status == LineStatus::Settled || report.was_already_settled {
                     report.add_remark("already delivered, which cannot be undone");
                     return Ok(());
                 }
@@ -122,7 +123,7 @@ impl FileSession {
             return Ok(());
         }
         if line.related_lines.conflicting_line.is_some() || line.counterpart.is_some() {
-            Box::pin(self.check_no_contradiction(line, plan, report)).await?;
+            Box::pin(self.check_no_conflicting_line(line, plan, report)).await?;
         }
         self.check_not_settled_under_other_reference(line, plan).await?;
         if let Some(earlier) = line.related_lines.identical_line {
@@ -132,7 +133,9 @@ impl FileSession {
             true => Box::pin(self.dry_run_line(line, plan, report)).await?,
             false => Box::pin(self.execute_plan(line, plan, report)).await?,
         }
-        if matches!(report.status, LineStatus::Open | LineStatus::DryRunPassed) && !report.has_settled_before {
+        if matches!(report.status, LineStatus::AwaitingCounterparty | LineStatus::DryRunPassed)
+            && !report.was_already_settled
+        {
             self.add_near_match_hint(line, report);
         }
         Ok(())
@@ -145,12 +148,12 @@ impl FileSession {
         line: &PlannedLine,
         plan: &LinePlan,
     ) -> Result<(), EngineError> {
-        if line.message.is_none()
+        if line.iso_message.is_none()
             && line.reference.as_deref().is_some_and(|it| it.bytes().all(|it| it.is_ascii_digit()))
         {
             Box::pin(self.check_no_dropped_leading_zeros(line, plan)).await?;
         }
-        if line.message.is_none() && line.may_be_already_delivered {
+        if line.iso_message.is_none() && line.may_be_already_delivered {
             Box::pin(self.check_not_already_delivered(line)).await?;
         }
         Ok(())
@@ -161,7 +164,7 @@ impl FileSession {
         for name in &line.identities {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
             let leading_zero_variants =
-                self.runner.journal.find_leading_zero_variants(name.party, name.own_reference()).await?;
+                self.runner.journal.find_leading_zero_variants(name.party, name.identifying_reference()).await?;
             if let Some((other, _)) = leading_zero_variants.iter().find(|(_, record)| record.has_legs(&plan.legs)) {
                 return Err(EngineError::ReferenceTaken(format!(
                     "the same trade was sent as {other}, and a spreadsheet may have dropped the zeros: use that \
@@ -194,7 +197,7 @@ impl FileSession {
 
     pub(in crate::files) async fn is_cancelled(&self, names: &[LineIdentity]) -> Result<bool, EngineError> {
         for name in names {
-            if self.runner.journal.is_cancelled(name.note_id()).await? {
+            if self.runner.journal.is_reference_cancelled(name.reference_id()).await? {
                 return Ok(true);
             }
         }
@@ -203,7 +206,7 @@ impl FileSession {
 
     /// Fails if another line of the file contradicts this line. A line that has already settled is exempt, and is
     /// reported as settled.
-    async fn check_no_contradiction(
+    async fn check_no_conflicting_line(
         &self,
         line: &PlannedLine,
         plan: &LinePlan,
@@ -215,18 +218,21 @@ impl FileSession {
                     format!("line {other} has the same reference with different details: correct one of the lines");
                 (UnsettledReason::InvalidReference, EngineError::ReferenceTaken(detail))
             }
-            (None, Some(Counterpart::DifferentTerms { line, mismatch, legs, date })) => {
+            (None, Some(CounterpartMatch::DifferentTerms { line, mismatch, legs, date })) => {
                 let legs = self.runner.matcher.describe_legs(legs).await?;
-                let detail = match (*mismatch == TradeDifference::Date, *mismatch == TradeDifference::QuantityKind) {
-                    (true, _) => format!("line {line} has the settlement date {date}"),
-                    (_, true) => format!("this line and line {line} disagree on whether the quantity is a face amount"),
-                    _ => format!("line {line} states that {legs}"),
-                };
+                let detail =
+                    match (*mismatch == TradeDifference::Date, *mismatch == TradeDifference::UnitsVersusFaceAmount) {
+                        (true, _) => format!("line {line} has the settlement date {date}"),
+                        (_, true) => {
+                            format!("this line and line {line} disagree on whether the quantity is a face amount")
+                        }
+                        _ => format!("line {line} states that {legs}"),
+                    };
                 (UnsettledReason::Mismatch(*mismatch), EngineError::TradeMismatch(detail))
             }
             (
                 None,
-                Some(Counterpart::MatchingTerms {
+                Some(CounterpartMatch::MatchingTerms {
                     line,
                     related_lines: RelatedLines { conflicting_line: Some(other), .. },
                     ..
@@ -238,7 +244,7 @@ impl FileSession {
             (None, _) => return Ok(()),
         };
         for name in &line.identities {
-            match self.runner.matcher.line_settlements().own_settlement(name, false).await? {
+            match self.runner.matcher.line_settlements().find_for_line(name, false).await? {
                 Some(own) if own.status() == SettlementStatus::Open => report.add_remark("its proposal stays open"),
                 Some(own) if own.status() == SettlementStatus::Settled && own.record.has_legs(&plan.legs) => {
                     return Ok(());
@@ -246,29 +252,29 @@ impl FileSession {
                 Some(_) | None => {}
             }
         }
-        report.reason = Some(reason);
+        report.unsettled_reason = Some(reason);
         Err(error)
     }
 
     fn add_near_match_hint(&self, line: &PlannedLine, report: &mut LineReport) {
         let (reason, hint) = match &line.counterpart {
-            Some(Counterpart::OtherReference(other)) => (
+            Some(CounterpartMatch::DifferentReference(other)) => (
                 UnsettledReason::ReferenceMismatch,
                 format!(
                     "the counterparty uses a different reference, {other:?}: if this is the same trade, send \
                     that reference as CmonId"
                 ),
             ),
-            Some(Counterpart::OtherParty(third)) => {
+            Some(CounterpartMatch::UnexpectedProposer(third)) => {
                 let third = self.runner.matcher.names().address_book().party_text(third);
                 (
                     UnsettledReason::Mismatch(TradeDifference::Counterparty),
                     format!("{third} has proposed a trade under this reference"),
                 )
             }
-            Some(Counterpart::MatchingTerms { .. } | Counterpart::DifferentTerms { .. }) | None => return,
+            Some(CounterpartMatch::MatchingTerms { .. } | CounterpartMatch::DifferentTerms { .. }) | None => return,
         };
-        report.reason = report.reason.or(Some(reason));
+        report.unsettled_reason = report.unsettled_reason.or(Some(reason));
         report.add_remark(&hint);
     }
 
@@ -282,18 +288,18 @@ impl FileSession {
         if matches!(plan.action, LineAction::AwaitDelivery(..)) {
             return Ok(());
         }
-        let prior_submissions = self.check_references(line, plan).await?;
-        report.has_settled_before = prior_submissions.iter().any(|(_, status)| *status == SettlementStatus::Settled);
-        if !report.has_settled_before && line.related_lines.identical_line.is_none() {
+        let prior_submissions = self.check_prior_submissions(line, plan).await?;
+        report.was_already_settled = prior_submissions.iter().any(|(_, status)| *status == SettlementStatus::Settled);
+        if !report.was_already_settled && line.related_lines.identical_line.is_none() {
             let is_locked = |party| prior_submissions.contains(&(party, SettlementStatus::Open));
             report.movements = movements_of(line, plan);
             report.movements.retain(|it| !matches!(it, LineMovement::Delivers(leg) if is_locked(leg.payer)));
         }
-        if report.has_settled_before {
+        if report.was_already_settled {
             report.add_remark("already settled, and will not settle again");
         }
-        if !report.has_settled_before || line.message.is_some() {
-            for side in sides_of(line, plan) {
+        if !report.was_already_settled || line.iso_message.is_some() {
+            for side in trade_sides_of_line(line, plan) {
                 self.runner.matcher.check_no_mismatch(side, report).await?;
             }
         }
@@ -302,7 +308,7 @@ impl FileSession {
 
     /// Checks that the caller may act for every party of a line, and that each reference is unused or belongs to the
     /// same trade. Returns the parties that have already submitted the trade, with its status.
-    async fn check_references(
+    async fn check_prior_submissions(
         &self,
         line: &PlannedLine,
         plan: &LinePlan,
@@ -310,12 +316,12 @@ impl FileSession {
         let mut prior_submissions = Vec::new();
         for name in &line.identities {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            let Some(own) = self.runner.matcher.line_settlements().own_settlement(name, false).await? else {
+            let Some(own) = self.runner.matcher.line_settlements().find_for_line(name, false).await? else {
                 self.caller.check_may_deliver(&name.party, &plan.legs)?;
                 continue;
             };
             if !plan.legs.is_empty() && !own.record.has_legs(&plan.legs) {
-                return Err(reference_taken_error(name.own_reference(), &own.record));
+                return Err(reference_taken_error(name.identifying_reference(), &own.record));
             }
             prior_submissions.push((name.party, own.status()));
         }
@@ -329,13 +335,13 @@ impl FileSession {
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
         match (&plan.action, line.identities.as_slice()) {
-            (LineAction::Execute(instruction), _) if line.message.is_none() => {
+            (LineAction::Execute(instruction), _) if line.iso_message.is_none() => {
                 self.execute_instruction(line, plan, instruction, report).await
             }
             (LineAction::AwaitDelivery(leg, _), [name]) => {
                 Box::pin(self.match_receipt_to_delivery(line, name, leg, report)).await
             }
-            _ => Box::pin(self.settle_sides(line, plan, report)).await,
+            _ => Box::pin(self.settle_trade_sides(line, plan, report)).await,
         }
     }
 
@@ -347,12 +353,12 @@ impl FileSession {
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
         let settle = |it: Instruction| {
-            self.runner.settler.settle(Arc::clone(&self.caller), instruction_index(line.line_number), it)
+            self.runner.settler.settle(Arc::clone(&self.caller), instruction_index_for_line(line.line_number), it)
         };
         let has_ended = |it: &SettlementView| !matches!(it.status, SettlementStatus::Open | SettlementStatus::Settled);
         let mut settlement = settle(instruction.clone()).await?;
         if let ([name], true) = (line.identities.as_slice(), has_ended(&settlement) && plan.is_proposal())
-            && let Some(own) = Box::pin(self.runner.matcher.line_settlements().own_settlement(name, false)).await?
+            && let Some(own) = Box::pin(self.runner.matcher.line_settlements().find_for_line(name, false)).await?
         {
             settlement = match own.status() == SettlementStatus::Settled {
                 true => self.runner.presenter.view(&own.record, Some(name.party)).await?,
@@ -362,25 +368,25 @@ impl FileSession {
                 }
             };
         }
-        if has_ended(&settlement) && plan.stage() != LineStage::AfterTransfer {
+        if has_ended(&settlement) && plan.stage() != LineExecutionStage::AfterTransfer {
             return Err(EngineError::ProposalEnded(format!("the proposal is {}", settlement.status.name())));
         }
         report.set_settlement(settlement);
         Ok(())
     }
 
-    async fn settle_sides(
+    async fn settle_trade_sides(
         &self,
         line: &PlannedLine,
         plan: &LinePlan,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        let (sides, matcher) = (sides_of(line, plan), &self.runner.matcher);
+        let (sides, matcher) = (trade_sides_of_line(line, plan), &self.runner.matcher);
         let trade = match &plan.action {
             LineAction::Trade(sides) => sides.first(),
             LineAction::Execute(_) | LineAction::AwaitDelivery(..) | LineAction::Cancel(_) => None,
         };
-        if let Some(side) = trade.filter(|_| self.properties.has_lines_not_due && line.message.is_some()) {
+        if let Some(side) = trade.filter(|_| self.properties.has_lines_not_due && line.iso_message.is_some()) {
             self.withdraw_blocked_counterparty_proposals(side).await?;
         }
         // Lock the trade, so that the lines for its two sides cannot both propose it concurrently.
@@ -396,9 +402,10 @@ impl FileSession {
                 return Ok(());
             }
             // Check both sides first, so that the first side locks no funds if the second cannot accept.
-            self.check_references(line, plan).await?;
+            self.check_prior_submissions(line, plan).await?;
         }
-        if let (Some(side), [own], Some((_, name, None))) = (trade, sides.as_slice(), counterpart_of(line, trade))
+        if let (Some(side), [own], Some((_, name, None))) =
+            (trade, sides.as_slice(), find_counterparty_message(line, trade))
             && !self.is_cancelled(std::slice::from_ref(&name)).await?
         {
             let work = SideAction::Trade { side: &side.reversed(), has_counterpart: true };
@@ -408,13 +415,13 @@ impl FileSession {
         }
         for side in &sides {
             if report.status != LineStatus::Settled {
-                matcher.settle_side(&self.caller, instruction_index(line.line_number), *side, report).await?;
+                matcher.settle_side(&self.caller, instruction_index_for_line(line.line_number), *side, report).await?;
             }
         }
-        if let (LineStatus::Open, Some(side), [own]) = (report.status, trade, sides.as_slice())
+        if let (LineStatus::AwaitingCounterparty, Some(side), [own]) = (report.status, trade, sides.as_slice())
             && self.settle_counterpart(line, side, report).await?
         {
-            matcher.settle_side(&self.caller, instruction_index(line.line_number), *own, report).await?;
+            matcher.settle_side(&self.caller, instruction_index_for_line(line.line_number), *own, report).await?;
         }
         Ok(())
     }
@@ -445,7 +452,7 @@ impl FileSession {
                     trade_reference: theirs.reference,
                     ..self.identity_for_reference(other, &instruction, true).await?
                 };
-                self.withdraw(stop.0, &name, &NotDueReason::from_other_line(stop)).await?;
+                self.withdraw_open_proposal(stop.0, &name, &NotDueReason::from_blocking_line(stop)).await?;
             }
         }
         Ok(())
@@ -459,7 +466,7 @@ impl FileSession {
         side: &TradeSide,
         report: &mut LineReport,
     ) -> Result<bool, EngineError> {
-        let Some((number, name, stop)) = counterpart_of(line, Some(side)) else { return Ok(false) };
+        let Some((number, name, stop)) = find_counterparty_message(line, Some(side)) else { return Ok(false) };
         if stop.is_some() || self.is_cancelled(std::slice::from_ref(&name)).await? {
             report.add_remark(&format!("the counterparty's line {number} is not due"));
             return Ok(false);
@@ -469,13 +476,13 @@ impl FileSession {
         let mut discarded_report = LineReport::new(number, None);
         let result = self.runner.matcher.settle_side(
             &self.caller,
-            instruction_index(number),
+            instruction_index_for_line(number),
             LineSide { identity: &name, action: work },
             &mut discarded_report,
         );
         match result.await {
             Err(EngineError::InsufficientFunds(_)) => {
-                report.reason = Some(UnsettledReason::CounterpartyInsufficientFunds);
+                report.unsettled_reason = Some(UnsettledReason::CounterpartyInsufficientFunds);
                 report.add_remark("the counterparty has insufficient funds");
                 Ok(false)
             }
@@ -485,7 +492,7 @@ impl FileSession {
     }
 
     pub(in crate::files) fn report_settled(&self, settlement: SettlementView, report: &mut LineReport) {
-        if self.dry_run { report.has_settled_before = true } else { report.set_settlement(settlement) }
+        if self.dry_run { report.was_already_settled = true } else { report.set_settlement(settlement) }
     }
 
     /// Returns the mutex that serialises the lines of one trade.
@@ -500,8 +507,8 @@ impl FileSession {
 
 /// Finds the counterparty's matching message in the file. Returns the message's line number and identity, and the
 /// number of any line that cancels, holds or postpones the message.
-fn counterpart_of(line: &PlannedLine, side: Option<&TradeSide>) -> Option<(u64, LineIdentity, Option<u64>)> {
-    let (Some(Counterpart::MatchingTerms { line: number, instruction, related_lines: others }), [own]) =
+fn find_counterparty_message(line: &PlannedLine, side: Option<&TradeSide>) -> Option<(u64, LineIdentity, Option<u64>)> {
+    let (Some(CounterpartMatch::MatchingTerms { line: number, instruction, related_lines: others }), [own]) =
         (&line.counterpart, &*line.identities)
     else {
         return None;
@@ -515,17 +522,17 @@ fn counterpart_of(line: &PlannedLine, side: Option<&TradeSide>) -> Option<(u64, 
 }
 
 /// Returns the trade sides or the delivery that the matcher must execute for a line.
-fn sides_of<'a>(line: &'a PlannedLine, plan: &'a LinePlan) -> Vec<LineSide<'a>> {
-    let has_counterpart = matches!(line.counterpart, Some(Counterpart::MatchingTerms { .. }));
+fn trade_sides_of_line<'a>(line: &'a PlannedLine, plan: &'a LinePlan) -> Vec<LineSide<'a>> {
+    let has_counterpart = matches!(line.counterpart, Some(CounterpartMatch::MatchingTerms { .. }));
     let works = match &plan.action {
         LineAction::Trade(sides) => sides.iter().map(|side| SideAction::Trade { side, has_counterpart }).collect(),
-        LineAction::Execute(payment) if line.message.is_some() => vec![SideAction::Delivery(payment, &plan.legs)],
+        LineAction::Execute(payment) if line.iso_message.is_some() => vec![SideAction::Delivery(payment, &plan.legs)],
         LineAction::Execute(_) | LineAction::AwaitDelivery(..) | LineAction::Cancel(_) => Vec::new(),
     };
     line.identities.iter().zip(works).map(|(name, work)| LineSide { identity: name, action: work }).collect()
 }
 
 /// Converts a file line number to the index under which the caller records that line's instruction.
-pub(in crate::files) fn instruction_index(line: u64) -> usize {
+pub(in crate::files) fn instruction_index_for_line(line: u64) -> usize {
     saturating::to_usize(line)
 }

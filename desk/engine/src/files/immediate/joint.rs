@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::execution::instruction_index;
+use super::execution::instruction_index_for_line;
 use super::matching::{LineSide, is_concurrent_change};
 use crate::base::error::EngineError;
 use crate::files::lines::FileSession;
@@ -37,7 +37,12 @@ impl FileSession {
             },
             ..own_proposal
         };
-        match self.runner.settler.settle(Arc::clone(&self.caller), instruction_index(line.line_number), swap).await {
+        match self
+            .runner
+            .settler
+            .settle(Arc::clone(&self.caller), instruction_index_for_line(line.line_number), swap)
+            .await
+        {
             Ok(settlement) => {
                 report.set_settlement(settlement);
                 Ok(true)
@@ -45,7 +50,7 @@ impl FileSession {
             Err(error) if error.is_outcome_unknown() => Err(error),
             // Fall back to settling each side separately. An ISO 20022 message stays valid even if the other side
             // cannot deliver, and each side needs its own failure reason.
-            Err(error) if is_concurrent_change(&error) || line.message.is_some() => {
+            Err(error) if is_concurrent_change(&error) || line.iso_message.is_some() => {
                 matcher.follower().wait_until_caught_up().await?;
                 Ok(false)
             }

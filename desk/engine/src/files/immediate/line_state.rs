@@ -24,8 +24,8 @@ use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
 /// The maximum number of instructions into which a party can split one trade. Each instruction adds a lookup to the
 /// processing of the others.
-pub(in crate::files) const TRADE_PARTS_MAX: u32 = 100;
-const RELEASE_REFERENCE_PROBES_MAX: usize = 100;
+pub(in crate::files) const INSTRUCTIONS_PER_TRADE_MAX: u32 = 100;
+const HOLD_RELEASE_LOOKUPS_MAX: usize = 100;
 
 /// The party and references that identify a file line.
 #[derive(Debug, Clone)]
@@ -36,7 +36,7 @@ pub(in crate::files) struct LineIdentity {
     pub(in crate::files) instruction_reference: Option<SettlementReference>,
     /// Whether the message identifies its trade with a common id (`CmonId`). If not, the trade reference is the
     /// message's own reference.
-    pub(in crate::files) has_common_id: bool,
+    pub(in crate::files) has_common_trade_id: bool,
 }
 
 /// A file line's settlement record, with the reference that the line's party used for it.
@@ -48,22 +48,22 @@ pub(in crate::files) struct LineSettlement {
 
 impl LineIdentity {
     pub(in crate::files) const fn for_row(party: Party, trade: SettlementReference) -> Self {
-        Self { party, trade_reference: trade, instruction_reference: None, has_common_id: false }
+        Self { party, trade_reference: trade, instruction_reference: None, has_common_trade_id: false }
     }
 
     /// Returns the reference by which a cancellation identifies the line: the instruction's if there is one, otherwise
     /// the trade's.
-    pub(in crate::files) fn own_reference(&self) -> &SettlementReference {
+    pub(in crate::files) fn identifying_reference(&self) -> &SettlementReference {
         self.instruction_reference.as_ref().unwrap_or(&self.trade_reference)
     }
 
-    pub(in crate::files) fn note_id(&self) -> NoteId {
-        NoteId::of_reference(&self.party, self.own_reference())
+    pub(in crate::files) fn reference_id(&self) -> NoteId {
+        NoteId::of_reference(&self.party, self.identifying_reference())
     }
 
     /// Returns the note ids of the line's own reference and of its trade reference.
-    pub(in crate::files) fn note_ids(&self) -> [NoteId; 2] {
-        [self.note_id(), NoteId::of_reference(&self.party, &self.trade_reference)]
+    pub(in crate::files) fn reference_ids(&self) -> [NoteId; 2] {
+        [self.reference_id(), NoteId::of_reference(&self.party, &self.trade_reference)]
     }
 
     /// Whether `reference` is the line's trade reference, or was derived from it.
@@ -93,7 +93,7 @@ impl LineSettlementLookup {
 
     /// Returns the settlement that a file line has created, if any. If `may_claim` is set and the settlement has no
     /// instruction id (`TxId`), it is assigned to this line's instruction in the journal.
-    pub(in crate::files) async fn own_settlement(
+    pub(in crate::files) async fn find_for_line(
         &self,
         name: &LineIdentity,
         may_claim: bool,
@@ -107,7 +107,7 @@ impl LineSettlementLookup {
             return Ok(Some(first_settlement));
         }
         let matched_settlement =
-            self.find_by_reference(name.party, matched_reference(&first_settlement.reference)).await?;
+            self.find_by_reference(name.party, with_matched_suffix(&first_settlement.reference)).await?;
         Ok(Some(LineSettlement {
             record: matched_settlement.map_or(first_settlement.record, |it| it.record),
             reference: first_settlement.reference,
@@ -115,9 +115,12 @@ impl LineSettlementLookup {
     }
 
     /// Whether none of the given lines has an open proposal or a completed settlement.
-    pub(in crate::files) async fn are_none_open_or_settled(&self, names: &[LineIdentity]) -> Result<bool, EngineError> {
+    pub(in crate::files) async fn has_no_open_or_settled_line(
+        &self,
+        names: &[LineIdentity],
+    ) -> Result<bool, EngineError> {
         for name in names {
-            let status = self.own_settlement(name, false).await?.map(|settlement| settlement.status());
+            let status = self.find_for_line(name, false).await?.map(|settlement| settlement.status());
             if matches!(status, Some(SettlementStatus::Open | SettlementStatus::Settled)) {
                 return Ok(false);
             }
@@ -159,7 +162,7 @@ impl LineSettlementLookup {
         }
         match self
             .journal
-            .get_or_assign_instruction([party; 2], &found.reference, Some(instruction).filter(|_| may_claim))
+            .get_or_assign_owning_instruction([party; 2], &found.reference, Some(instruction).filter(|_| may_claim))
             .await?
         {
             Some(other) if other != *instruction => Err(EngineError::ReferenceTaken(format!(
@@ -180,7 +183,7 @@ impl LineSettlementLookup {
         viewer: &Party,
     ) -> Result<Vec<LineSettlement>, Problem> {
         let mut found = Vec::new();
-        for reference in split_trade_references(trade) {
+        for reference in references_for_split_trade(trade) {
             let Some(part) = self.find_visible_to(*viewer, party, reference).await? else { break };
             found.extend(Some(part).filter(|part| part.record.involves(viewer)));
         }
@@ -195,7 +198,7 @@ impl LineSettlementLookup {
         let Some(instruction) = &name.instruction_reference else {
             return Ok((name.trade_reference.clone(), AdditionalReferences::default()));
         };
-        for part in split_trade_references(&name.trade_reference) {
+        for part in references_for_split_trade(&name.trade_reference) {
             if !self.belongs_to_other_instruction(name, &part).await? {
                 let is_taken = *instruction == part || self.belongs_to_other_instruction(name, instruction).await?;
                 let second = if is_taken { with_suffix(instruction, "TxId") } else { instruction.clone() };
@@ -206,7 +209,7 @@ impl LineSettlementLookup {
             }
         }
         let detail = format!(
-            "{:?} already has {TRADE_PARTS_MAX} instructions: use a different CmonId",
+            "{:?} already has {INSTRUCTIONS_PER_TRADE_MAX} instructions: use a different CmonId",
             name.trade_reference.as_str()
         );
         Err(EngineError::ReferenceTaken(detail))
@@ -218,9 +221,13 @@ impl LineSettlementLookup {
         name: &LineIdentity,
         record_trade: bool,
     ) -> Result<SettlementReference, Problem> {
-        let is_taken = self.belongs_to_other_instruction(name, name.own_reference()).await?;
-        let reference = if is_taken { with_suffix(name.own_reference(), "TxId") } else { name.own_reference().clone() };
-        if record_trade && name.has_common_id {
+        let is_taken = self.belongs_to_other_instruction(name, name.identifying_reference()).await?;
+        let reference = if is_taken {
+            with_suffix(name.identifying_reference(), "TxId")
+        } else {
+            name.identifying_reference().clone()
+        };
+        if record_trade && name.has_common_trade_id {
             self.journal.set_trade_of_delivery(name.party, reference.clone(), name.trade_reference.clone()).await?;
         }
         Ok(reference)
@@ -228,12 +235,12 @@ impl LineSettlementLookup {
 
     /// Returns the settlement paired with its trade reference, or `None` for a delivery whose trade this desk does not
     /// know.
-    pub(in crate::files) async fn with_trade_reference(
+    pub(in crate::files) async fn resolve_trade_reference(
         &self,
         party: Party,
         settlement: &LineSettlement,
     ) -> Result<Option<LineSettlement>, Problem> {
-        if settlement.record.terms.is_some() {
+        if settlement.record.terms_id.is_some() {
             return Ok(Some(settlement.clone()));
         }
         Ok(self
@@ -246,7 +253,7 @@ impl LineSettlementLookup {
     /// Records that the party's proposal is withdrawn because of a hold, and may be released later.
     pub(in crate::files) async fn record_hold(&self, party: Party, settlement: &LineSettlement) -> Result<(), Problem> {
         self.journal
-            .set_held(
+            .mark_proposal_held(
                 NoteId::of_reference(&party, &settlement.reference),
                 hold_release_count(&settlement.record, &party),
             )
@@ -255,22 +262,25 @@ impl LineSettlementLookup {
 
     /// Returns the references under which a held proposal is proposed again, or `None` if this desk did not put the
     /// proposal on hold.
-    pub(in crate::files) async fn references_for_release(
+    pub(in crate::files) async fn references_for_hold_release(
         &self,
         party: Party,
         settlement: &LineSettlement,
     ) -> Result<Option<(SettlementReference, AdditionalReferences)>, Problem> {
         let earlier_releases = hold_release_count(&settlement.record, &party);
         let is_held = matches!(settlement.status(), SettlementStatus::Withdrawn | SettlementStatus::Expired)
-            && self.journal.is_held(NoteId::of_reference(&party, &settlement.reference), earlier_releases).await?;
+            && self
+                .journal
+                .is_proposal_held(NoteId::of_reference(&party, &settlement.reference), earlier_releases)
+                .await?;
         if !is_held {
             return Ok(None);
         }
         // Search for the first unused `(released N)` suffix, because a journal with gaps may be missing earlier
         // releases of the hold.
-        for count in (earlier_releases + 1..).take(RELEASE_REFERENCE_PROBES_MAX) {
+        for count in (earlier_releases + 1..).take(HOLD_RELEASE_LOOKUPS_MAX) {
             let reference = with_suffix(&settlement.reference, &format!("released {count}"));
-            if !self.is_used(party, &reference).await? {
+            if !self.is_reference_used(party, &reference).await? {
                 let further = AdditionalReferences {
                     terms_nonce: Some(settlement.record.nonce),
                     ..AdditionalReferences::default()
@@ -294,7 +304,7 @@ impl LineSettlementLookup {
                 self.lookup
                     .find_for_own_party(*party, *party, reference)
                     .await?
-                    .map(|record| (*party, record.position)),
+                    .map(|record| (*party, record.journal_position)),
             );
         }
         Ok(users)
@@ -333,23 +343,23 @@ impl LineSettlementLookup {
             return Ok(false);
         };
         Ok(match instruction_reference(&record, &name.party) {
-            Some(instruction) => !look_alike(instruction, name.own_reference().as_str()),
+            Some(instruction) => !look_alike(instruction, name.identifying_reference().as_str()),
             None => {
-                reference != name.own_reference()
+                reference != name.identifying_reference()
                     && self.journal.trade_of_delivery(name.party, reference).await?.is_some()
             }
         })
     }
 
-    async fn is_used(&self, party: Party, reference: &SettlementReference) -> Result<bool, Problem> {
+    async fn is_reference_used(&self, party: Party, reference: &SettlementReference) -> Result<bool, Problem> {
         Ok(self.lookup.find_for_own_party(party, party, reference).await?.is_some())
     }
 }
 
-/// Returns `first` with the suffix `(matched)`. A party accepts a trade under this reference if its own proposal has
-/// already consumed `first`.
-pub(in crate::files) fn matched_reference(first: &SettlementReference) -> SettlementReference {
-    with_suffix(first, "matched")
+/// Returns `original_reference` with the suffix `(matched)`. A party accepts a trade under this reference if its own
+/// proposal has already consumed `original_reference`.
+pub(in crate::files) fn with_matched_suffix(original_reference: &SettlementReference) -> SettlementReference {
+    with_suffix(original_reference, "matched")
 }
 
 /// Returns the `TxId` of the message with which `party` instructed this settlement.
@@ -370,7 +380,7 @@ pub(in crate::files) fn references_used_by<'a>(
 /// Whether `party` proposed the settlement under `found`'s reference, or initiated it as a swap. Also `true` if no
 /// event has that reference, because the proposal may predate the retained history.
 pub(in crate::files) fn is_proposed_by(party: &Party, found: &LineSettlement) -> bool {
-    found.record.event_with_reference(party, &found.reference).is_none_or(|kind| kind == EventKind::Proposed)
+    found.record.event_kind_for_reference(party, &found.reference).is_none_or(|kind| kind == EventKind::Proposed)
         || found.record.is_initiated_by(party, &found.reference)
 }
 
@@ -383,8 +393,8 @@ fn is_hold_release_reference(reference: &SettlementReference) -> bool {
     reference.as_str().contains(" (released ")
 }
 
-fn split_trade_references(trade: &SettlementReference) -> impl Iterator<Item = SettlementReference> {
-    (1..=TRADE_PARTS_MAX)
+fn references_for_split_trade(trade: &SettlementReference) -> impl Iterator<Item = SettlementReference> {
+    (1..=INSTRUCTIONS_PER_TRADE_MAX)
         .map(|part| if part == 1 { trade.clone() } else { with_suffix(trade, &format!("part {part}")) })
 }
 

@@ -21,15 +21,15 @@ use ledger::{Leg, Party, SettlementReference};
 use trades::{TradeDifference, UnsettledReason};
 
 use super::line_state::{
-    LineIdentity, LineSettlement, LineSettlementLookup, instruction_reference, is_proposed_by, matched_reference,
-    references_used_by,
+    LineIdentity, LineSettlement, LineSettlementLookup, instruction_reference, is_proposed_by, references_used_by,
+    with_matched_suffix,
 };
-use crate::base::error::{EngineError, outcome_unknown};
+use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::files::plan::{TradeSide, reference_taken_error};
 use crate::files::report::LineReport;
-use crate::history::follower::Follower;
+use crate::history::follower::LedgerFollower;
 use crate::history::names::NameRegistry;
-use crate::history::view::Presenter;
+use crate::history::view::SettlementPresenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::{AdditionalReferences, Instruction, InstructionAction};
 use crate::model::record::{SettlementRecord, SettlementStatus};
@@ -59,29 +59,29 @@ pub(in crate::files) enum SideAction<'a> {
 enum MatchingStep {
     Execute(Box<Instruction>),
     /// Report this settlement, which has settled or is waiting for the counterparty.
-    Report(Box<SettlementRecord>),
+    ReportSettlement(Box<SettlementRecord>),
     /// The counterparty has proposed different terms.
     Mismatch(Box<LineSettlement>, TradeDifference),
 }
 
 /// Matches the two sides of trades.
 #[derive(Debug)]
-pub(crate) struct Matcher {
+pub(crate) struct TradeMatcher {
     client: Client,
     line_settlements: Arc<LineSettlementLookup>,
-    follower: Arc<Follower>,
+    follower: Arc<LedgerFollower>,
     names: Arc<NameRegistry>,
-    presenter: Arc<Presenter>,
+    presenter: Arc<SettlementPresenter>,
     settler: Arc<Settler>,
 }
 
-impl Matcher {
+impl TradeMatcher {
     pub(crate) fn new(
         client: &Client,
         line_states: Arc<LineSettlementLookup>,
-        follower: &Arc<Follower>,
+        follower: &Arc<LedgerFollower>,
         names: &Arc<NameRegistry>,
-        presenter: &Arc<Presenter>,
+        presenter: &Arc<SettlementPresenter>,
         settler: &Arc<Settler>,
     ) -> Self {
         Self {
@@ -98,7 +98,7 @@ impl Matcher {
         &self.line_settlements
     }
 
-    pub(in crate::files) fn follower(&self) -> &Follower {
+    pub(in crate::files) fn follower(&self) -> &LedgerFollower {
         &self.follower
     }
 
@@ -113,19 +113,19 @@ impl Matcher {
         side: LineSide<'_>,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        let mut last_error = outcome_unknown("this trade is being changed concurrently").into();
+        let mut last_error = outcome_unknown_error("this trade is being changed concurrently").into();
         for step in 0..MATCHING_STEPS_MAX {
             let next = self.next_step(side, true).await.map_err(|error| {
                 match step > 0 && matches!(error, EngineError::Problem(_)) {
-                    true => outcome_unknown(error.detail()).into(),
+                    true => outcome_unknown_error(error.detail()).into(),
                     false => error,
                 }
             });
             let instruction = match next? {
                 MatchingStep::Execute(instruction) => *instruction,
-                MatchingStep::Report(record) => {
+                MatchingStep::ReportSettlement(record) => {
                     report.set_settlement(
-                        self.presenter.view(&record, Some(side.identity.party)).await.map_err(outcome_unknown)?,
+                        self.presenter.view(&record, Some(side.identity.party)).await.map_err(outcome_unknown_error)?,
                     );
                     return Ok(());
                 }
@@ -142,7 +142,7 @@ impl Matcher {
                     report.set_settlement(settlement);
                     return Ok(());
                 }
-                Ok(_) => last_error = outcome_unknown("this trade is being changed concurrently").into(),
+                Ok(_) => last_error = outcome_unknown_error("this trade is being changed concurrently").into(),
                 Err(error) if is_concurrent_change(&error) => {
                     self.follower.wait_until_caught_up().await?;
                     last_error = error;
@@ -162,7 +162,7 @@ impl Matcher {
         let SideAction::Trade { side, has_counterpart } = work else { return None };
         let can_swap = side.proposal.expires_in().is_ok()
             && self.settler.can_swap([side.delivered_leg.asset, side.received_leg.asset]);
-        if !can_swap || self.line_settlements.own_settlement(name, false).await.ok()?.is_some() {
+        if !can_swap || self.line_settlements.find_for_line(name, false).await.ok()?.is_some() {
             return None;
         }
         // For a table row, skip the search for the counterparty's proposals. A row has one instruction per side, and
@@ -175,7 +175,7 @@ impl Matcher {
         }
         match self.next_trade_step(name, None, side, has_counterpart).await.ok()? {
             MatchingStep::Execute(next) if next.action == InstructionAction::Propose => Some(*next),
-            MatchingStep::Execute(_) | MatchingStep::Report(_) | MatchingStep::Mismatch(..) => None,
+            MatchingStep::Execute(_) | MatchingStep::ReportSettlement(_) | MatchingStep::Mismatch(..) => None,
         }
     }
 
@@ -188,7 +188,7 @@ impl Matcher {
             MatchingStep::Mismatch(theirs, trade_difference) => {
                 Err(self.mismatch_error(side, &theirs, trade_difference, report).await?)
             }
-            MatchingStep::Execute(_) | MatchingStep::Report(_) => Ok(()),
+            MatchingStep::Execute(_) | MatchingStep::ReportSettlement(_) => Ok(()),
         }
     }
 
@@ -197,22 +197,22 @@ impl Matcher {
         LineSide { identity: name, action: work }: LineSide<'_>,
         may_claim: bool,
     ) -> Result<MatchingStep, EngineError> {
-        let own_settlement = self.line_settlements.own_settlement(name, may_claim).await?;
+        let own_settlement = self.line_settlements.find_for_line(name, may_claim).await?;
         let legs = match work {
             SideAction::Trade { side, .. } => &[side.delivered_leg, side.received_leg],
             SideAction::Delivery(_, legs) => legs,
         };
         if let Some(own_settlement) = &own_settlement {
             if !own_settlement.record.has_legs(legs) {
-                return Err(reference_taken_error(name.own_reference(), &own_settlement.record));
+                return Err(reference_taken_error(name.identifying_reference(), &own_settlement.record));
             }
             if own_settlement.status() == SettlementStatus::Settled {
                 self.line_settlements
-                    .with_trade_reference(name.party, own_settlement)
+                    .resolve_trade_reference(name.party, own_settlement)
                     .await?
                     .iter()
                     .try_for_each(|own_settlement| check_same_trade(name, own_settlement))?;
-                return Ok(MatchingStep::Report(own_settlement.record.clone().into()));
+                return Ok(MatchingStep::ReportSettlement(own_settlement.record.clone().into()));
             }
         }
         match work {
@@ -232,7 +232,7 @@ impl Matcher {
                     }
                 }
                 let reference = self.line_settlements.choose_delivery_reference(name, may_claim).await?;
-                Ok(instruction_step(payment, (reference, AdditionalReferences::default())))
+                Ok(build_execute_step(payment, (reference, AdditionalReferences::default())))
             }
         }
     }
@@ -274,7 +274,7 @@ impl Matcher {
             ..side.proposal.clone()
         };
         let accept = |counterparty_settlement: LineSettlement| Instruction {
-            terms: counterparty_settlement.record.terms.map(|terms| terms.to_string()),
+            terms: counterparty_settlement.record.terms_id.map(|terms| terms.to_string()),
             ..without_legs(InstructionAction::Accept)
         };
         let single_reference = |reference| (reference, AdditionalReferences::default());
@@ -284,36 +284,36 @@ impl Matcher {
                 // find it.
                 let is_hidden_from_counterparty = !name.is_trade_reference(&own_settlement.reference);
                 match is_settled(&counterparty_settlement)
-                    || counterparty_settlement.record.position < own_settlement.record.position
+                    || counterparty_settlement.record.journal_position < own_settlement.record.journal_position
                     || !is_unexpired(&own_settlement)
                     || is_hidden_from_counterparty
                 {
-                    true => instruction_step(
+                    true => build_execute_step(
                         &without_legs(InstructionAction::Withdraw),
                         single_reference(own_settlement.reference),
                     ),
-                    false => MatchingStep::Report(own_settlement.record.into()),
+                    false => MatchingStep::ReportSettlement(own_settlement.record.into()),
                 }
             }
             (_, Some(counterparty_settlement)) if is_settled(&counterparty_settlement) => {
                 check_accepted_under_own_reference(side, &counterparty_settlement.record)?;
-                MatchingStep::Report(counterparty_settlement.record.into())
+                MatchingStep::ReportSettlement(counterparty_settlement.record.into())
             }
-            (None, Some(counterparty_settlement)) => instruction_step(
+            (None, Some(counterparty_settlement)) => build_execute_step(
                 &accept(counterparty_settlement),
                 self.line_settlements.choose_unused_references(name).await?,
             ),
-            (Some(own_settlement), Some(counterparty_settlement)) => instruction_step(
+            (Some(own_settlement), Some(counterparty_settlement)) => build_execute_step(
                 &accept(counterparty_settlement),
-                single_reference(matched_reference(&own_settlement.reference)),
+                single_reference(with_matched_suffix(&own_settlement.reference)),
             ),
             (None, None) => {
-                instruction_step(&side.proposal, self.line_settlements.choose_unused_references(name).await?)
+                build_execute_step(&side.proposal, self.line_settlements.choose_unused_references(name).await?)
             }
             (Some(own_settlement), None) => {
                 check_same_trade(name, &own_settlement)?;
                 match is_unexpired(&own_settlement) {
-                    true => MatchingStep::Report(own_settlement.record.into()),
+                    true => MatchingStep::ReportSettlement(own_settlement.record.into()),
                     false => MatchingStep::Execute(
                         self.renewal_instruction(party, &own_settlement, &side.proposal).await?.into(),
                     ),
@@ -330,7 +330,7 @@ impl Matcher {
         own_settlement: &LineSettlement,
         proposal: &Instruction,
     ) -> Result<Instruction, EngineError> {
-        if let Some(references) = self.line_settlements.references_for_release(party, own_settlement).await? {
+        if let Some(references) = self.line_settlements.references_for_hold_release(party, own_settlement).await? {
             return Ok(with_references(proposal, references));
         }
         let status = if own_settlement.status() == SettlementStatus::Open {
@@ -356,7 +356,7 @@ impl Matcher {
         trade_difference: TradeDifference,
         report: &mut LineReport,
     ) -> Result<EngineError, EngineError> {
-        report.reason = Some(UnsettledReason::Mismatch(trade_difference));
+        report.unsettled_reason = Some(UnsettledReason::Mismatch(trade_difference));
         let other_party = theirs.record.legs.iter().map(|leg| leg.payer).find(|payer| *payer != side.identity.party);
         let other_party =
             other_party.map(|other_party| self.names.address_book().party_text(&other_party)).unwrap_or_default();
@@ -368,7 +368,7 @@ impl Matcher {
     pub(in crate::files) async fn describe_legs(&self, legs: &[Leg]) -> Result<String, EngineError> {
         let mut descriptions = Vec::new();
         for leg in legs {
-            let [payer, amount, receiver] = self.presenter.format_leg_parts(leg).await?;
+            let [payer, amount, receiver] = self.presenter.format_payer_amount_receiver(leg).await?;
             descriptions.push(format!("{payer} delivers {amount} to {receiver}"));
         }
         Ok(descriptions.join(" and "))
@@ -400,10 +400,10 @@ pub(in crate::files) fn first_difference(party: &Party, own_legs: &[Leg], other_
 
 /// Whether another desk or the counterparty has changed the trade since the journal was read.
 pub(in crate::files) fn is_concurrent_change(error: &EngineError) -> bool {
-    error.is_conflict() && !matches!(error, EngineError::InsufficientFunds(_) | EngineError::NotSent(_))
+    error.is_conflict() && !matches!(error, EngineError::InsufficientFunds(_) | EngineError::TransactionNotSent(_))
 }
 
-fn instruction_step(
+fn build_execute_step(
     instruction: &Instruction,
     references: (SettlementReference, AdditionalReferences),
 ) -> MatchingStep {
@@ -444,8 +444,11 @@ fn check_same_trade(name: &LineIdentity, own_settlement: &LineSettlement) -> Res
     if references.any(|reference| name.is_trade_reference(reference) && !is_own(reference)) {
         return Ok(());
     }
-    let (instruction, trade, status) =
-        (name.own_reference().as_str(), own_settlement.reference.as_str(), own_settlement.status().name());
+    let (instruction, trade, status) = (
+        name.identifying_reference().as_str(),
+        own_settlement.reference.as_str(),
+        own_settlement.status().name(),
+    );
     Err(EngineError::ReferenceTaken(format!(
         "the instruction {instruction:?} is already {status} for the trade {trade:?}: a new instruction needs a new \
          TxId"
@@ -456,7 +459,7 @@ fn check_same_trade(name: &LineIdentity, own_settlement: &LineSettlement) -> Res
 /// trades with the same counterparty reference could both be reported as settled.
 fn check_accepted_under_own_reference(side: &TradeSide, settled: &SettlementRecord) -> Result<(), EngineError> {
     let is_own = |reference: &SettlementReference| {
-        [&side.reference, &matched_reference(&side.reference)]
+        [&side.reference, &with_matched_suffix(&side.reference)]
             .iter()
             .any(|own_reference| look_alike(reference.as_str(), own_reference.as_str()))
     };

@@ -24,7 +24,8 @@ impl FileSession {
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
         let (journal, mut mismatched) = (&self.runner.journal, None);
-        let mut candidates = journal.references_assigned_to([name.party, leg.payer], name.own_reference()).await?;
+        let mut candidates =
+            journal.references_assigned_to([name.party, leg.payer], name.identifying_reference()).await?;
         candidates.push(name.trade_reference.clone());
         candidates.extend(journal.deliveries_of_trade(leg.payer, &name.trade_reference).await?);
         for reference in candidates {
@@ -34,9 +35,9 @@ impl FileSession {
                 Some(_) | None => {}
             }
         }
-        let (leg, date) = (*leg, line.message.as_ref().and_then(|message| message.settlement_date));
-        if let Some(date) = date.filter(|_| name.has_common_id && mismatched.is_none()) {
-            while let Some(reference) = self.with_index(move |index| index.take_payment(&leg, date)).await? {
+        let (leg, date) = (*leg, line.iso_message.as_ref().and_then(|message| message.settlement_date));
+        if let Some(date) = date.filter(|_| name.has_common_trade_id && mismatched.is_none()) {
+            while let Some(reference) = self.with_index(move |index| index.take_matching_payment(&leg, date)).await? {
                 let Ok(reference) = reference.parse() else { continue };
                 if journal.trade_of_delivery(leg.payer, &reference).await?.is_none()
                     && let Some(found) = self.find_delivery(&leg, reference).await?
@@ -47,9 +48,10 @@ impl FileSession {
                 }
             }
         }
-        report.status = LineStatus::Open;
+        report.status = LineStatus::AwaitingCounterparty;
         if let Some(record) = mismatched {
-            report.reason = Some(UnsettledReason::Mismatch(first_difference(&name.party, &[leg], &record.legs)));
+            report.unsettled_reason =
+                Some(UnsettledReason::Mismatch(first_difference(&name.party, &[leg], &record.legs)));
             report.add_remark(&format!(
                 "under this reference, {}",
                 self.runner.matcher.describe_legs(&record.legs).await?
@@ -78,13 +80,13 @@ impl FileSession {
         found: &LineSettlement,
         report: &mut LineReport,
     ) -> Result<bool, EngineError> {
-        let new_claimant = Some(name.own_reference()).filter(|_| !self.dry_run);
+        let new_claimant = Some(name.identifying_reference()).filter(|_| !self.dry_run);
         let claimant = self
             .runner
             .journal
-            .get_or_assign_instruction([name.party, leg.payer], &found.reference, new_claimant)
+            .get_or_assign_owning_instruction([name.party, leg.payer], &found.reference, new_claimant)
             .await?;
-        let is_claimant = claimant.is_none_or(|claimant| claimant == *name.own_reference());
+        let is_claimant = claimant.is_none_or(|claimant| claimant == *name.identifying_reference());
         if is_claimant {
             self.report_settled(self.runner.presenter.view(&found.record, Some(leg.receiver)).await?, report);
         }

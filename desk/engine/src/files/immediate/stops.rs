@@ -42,8 +42,8 @@ impl NotDueReason {
     pub(in crate::files) fn for_line(line: &PlannedLine) -> Option<Self> {
         let (reason, remark) = match (line.due_status, line.related_lines.blocking_line) {
             (DueStatus::Cancelled, _) => (UnsettledReason::Cancelled, "cancelled".to_owned()),
-            (DueStatus::Now, Some(other)) | (_, Some(other @ (_, LineEffect::Cancels))) => {
-                return Some(Self::from_other_line(other));
+            (DueStatus::Now, Some(other)) | (_, Some(other @ (_, LineEffect::CancelsInstruction))) => {
+                return Some(Self::from_blocking_line(other));
             }
             (DueStatus::Held, _) => (UnsettledReason::Held, "on hold: send it again without the hold".to_owned()),
             (DueStatus::OnDate(day), _) => (UnsettledReason::FutureDate, format!("send it again on {day}")),
@@ -56,11 +56,13 @@ impl NotDueReason {
         Some(Self { reason, remark })
     }
 
-    pub(in crate::files) fn from_other_line((line, kind): (u64, LineEffect)) -> Self {
+    pub(in crate::files) fn from_blocking_line((line, kind): (u64, LineEffect)) -> Self {
         let (reason, effect) = match kind {
-            LineEffect::Cancels => (UnsettledReason::Cancelled, "cancels it"),
-            LineEffect::Postpones => (UnsettledReason::FutureDate, "postpones it"),
-            LineEffect::Holds | LineEffect::Settles | LineEffect::Unreadable => (UnsettledReason::Held, "holds it"),
+            LineEffect::CancelsInstruction => (UnsettledReason::Cancelled, "cancels it"),
+            LineEffect::PostponesInstruction => (UnsettledReason::FutureDate, "postpones it"),
+            LineEffect::HoldsInstruction | LineEffect::SettlesInstruction | LineEffect::InvalidLine => {
+                (UnsettledReason::Held, "holds it")
+            }
         };
         Self { reason, remark: format!("line {line} has the same reference, and {effect}") }
     }
@@ -84,10 +86,12 @@ impl FileSession {
         for name in names.iter().filter(|_| !is_injected(InjectedBug::HoldLeavesProposalOpen)) {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
             found.extend(
-                self.withdraw(line.line_number, name, stop).await?.map(|own_settlement| (name, own_settlement)),
+                self.withdraw_open_proposal(line.line_number, name, stop)
+                    .await?
+                    .map(|own_settlement| (name, own_settlement)),
             );
         }
-        let references: Vec<_> = names.iter().map(LineIdentity::note_id).collect();
+        let references: Vec<_> = names.iter().map(LineIdentity::reference_id).collect();
         if stop.reason == UnsettledReason::Cancelled
             && !self.dry_run
             && !self
@@ -97,17 +101,17 @@ impl FileSession {
                 .wait_until_cancellations_published(&references)
                 .await
         {
-            report.local_only = true;
+            report.is_change_local_to_desk = true;
             report.add_remark(LOCAL_ONLY_NOTICE);
         }
         // If the file is queued, a cancellation may also refer to another row of the same file with the same reference.
-        let has_row = self.queue_mode == QueueMode::Requested
+        let has_row = self.queue_mode == QueueMode::RequestedBySender
             && line.related_lines.identical_line.or(line.related_lines.conflicting_line).is_some();
         let mut is_known = is_in_file || has_row;
         if let Some(name) = names.first() {
-            is_known |= is_cancellation && self.runner.journal.is_awaiting_release(name.note_id()).await?;
+            is_known |= is_cancellation && self.runner.journal.is_awaiting_release(name.reference_id()).await?;
             if stop.reason != UnsettledReason::Cancelled && !self.dry_run {
-                self.runner.journal.set_awaiting_release(name.note_ids(), true).await?;
+                self.runner.journal.set_awaiting_release(name.reference_ids(), true).await?;
             }
         }
         let rank = |own_settlement: &LineSettlement| {
@@ -119,7 +123,7 @@ impl FileSession {
         let Some((name, own_settlement)) = found.into_iter().max_by_key(|(_, own_settlement)| rank(own_settlement))
         else {
             if is_cancellation && !is_known {
-                report.reason = Some(UnsettledReason::InvalidReference);
+                report.unsettled_reason = Some(UnsettledReason::InvalidReference);
                 return Err(self.nothing_to_cancel_error(&names).into());
             }
             report.set_not_due(stop.reason, &stop.remark);
@@ -145,7 +149,7 @@ impl FileSession {
             .as_ref()
             .is_ok_and(|plan| !plan.legs.is_empty() && !own_settlement.record.has_legs(&plan.legs))
         {
-            return Err(reference_taken_error(name.own_reference(), &own_settlement.record));
+            return Err(reference_taken_error(name.identifying_reference(), &own_settlement.record));
         } else {
             report.add_remark("already settled, which cannot be undone");
             self.report_settled(view, report);
@@ -165,13 +169,13 @@ impl FileSession {
         let (journal, Some((own_identity, others))) = (&self.runner.journal, line.identities.split_first()) else {
             return Ok(false);
         };
-        if !self.dry_run && journal.is_awaiting_release(own_identity.note_id()).await? {
+        if !self.dry_run && journal.is_awaiting_release(own_identity.reference_id()).await? {
             self.runner.planner.check_acts_for(&*self.caller, &own_identity.party)?;
-            journal.set_awaiting_release(own_identity.note_ids(), false).await?;
+            journal.set_awaiting_release(own_identity.reference_ids(), false).await?;
         }
         for other in others {
-            if journal.is_awaiting_release(other.note_id()).await?
-                && self.runner.matcher.line_settlements().are_none_open_or_settled(&line.identities).await?
+            if journal.is_awaiting_release(other.reference_id()).await?
+                && self.runner.matcher.line_settlements().has_no_open_or_settled_line(&line.identities).await?
             {
                 let party = self.runner.matcher.names().address_book().party_text(&other.party);
                 report.set_not_due(
@@ -185,7 +189,7 @@ impl FileSession {
     }
 
     /// Withdraws the line's open proposal, unless this is a dry run. Returns the resulting state of the settlement.
-    pub(in crate::files) async fn withdraw(
+    pub(in crate::files) async fn withdraw_open_proposal(
         &self,
         line: u64,
         name: &LineIdentity,
@@ -196,8 +200,9 @@ impl FileSession {
         let (line_states, service) =
             (self.runner.matcher.line_settlements(), self.runner.instruction_service.file_change_processor());
         let cancels = stop.reason == UnsettledReason::Cancelled && !self.dry_run;
-        let claim = if cancels { Some(service.lock_reference(name.party, name.own_reference()).await?) } else { None };
-        let own_settlement = line_states.own_settlement(name, false).await?;
+        let claim =
+            if cancels { Some(service.lock_reference(name.party, name.identifying_reference()).await?) } else { None };
+        let own_settlement = line_states.find_for_line(name, false).await?;
         if self.dry_run
             || own_settlement
                 .as_ref()
@@ -209,8 +214,8 @@ impl FileSession {
         self.caller.check_still_valid()?;
         match &own_settlement {
             _ if cancels => {
-                service.cancel_reference(name.party, name.own_reference(), self.caller.name()).await?;
-                self.runner.journal.set_cancelled(name.note_id()).await?;
+                service.cancel_reference(name.party, name.identifying_reference(), self.caller.name()).await?;
+                self.runner.journal.mark_reference_cancelled(name.reference_id()).await?;
             }
             Some(own_settlement) => line_states.record_hold(name.party, own_settlement).await?,
             None => {}
@@ -239,12 +244,12 @@ impl FileSession {
         if failure.is_some() {
             self.runner.matcher.follower().wait_until_caught_up().await?;
         }
-        match line_states.own_settlement(name, false).await? {
+        match line_states.find_for_line(name, false).await? {
             Some(own_settlement) if own_settlement.status() == SettlementStatus::Open => Err(still_open_error(failure)),
             // Look up the settlement by its terms, because a seller's reference no longer resolves once its offer is
             // withdrawn.
             None => {
-                let Some(terms) = open.record.terms else { return Ok(None) };
+                let Some(terms) = open.record.terms_id else { return Ok(None) };
                 let ended_record = self.runner.journal.find_by_terms(terms).await?;
                 Ok(ended_record.map(|record| LineSettlement { reference: open.reference.clone(), record }))
             }
@@ -260,7 +265,7 @@ impl FileSession {
             Ok(_) => return Ok((line.identities.clone(), false)),
             Err(_) => None,
         };
-        let text = line.own_reference().unwrap_or_default();
+        let text = line.identifying_reference().unwrap_or_default();
         let instruction = text.to_owned();
         let mut parties = self.with_index(move |index| index.instructing_parties(&instruction)).await?;
         parties.retain(|instructor| party.is_none_or(|party| party == *instructor));
@@ -273,7 +278,7 @@ impl FileSession {
         }
         let mut names = Vec::new();
         for party in parties {
-            names.push(self.identity_for_reference(party, text, line.message.is_some()).await?);
+            names.push(self.identity_for_reference(party, text, line.iso_message.is_some()).await?);
         }
         Ok((names, is_in_file))
     }
@@ -320,7 +325,7 @@ impl FileSession {
 
 fn still_open_error(failure: Option<EngineError>) -> EngineError {
     let cause = failure.map_or_else(|| "it was proposed again".to_owned(), |error| error.to_string());
-    crate::base::error::outcome_unknown(format!(
+    crate::base::error::outcome_unknown_error(format!(
         "its proposal is still open, and the counterparty can settle it ({cause})"
     ))
     .into()

@@ -35,14 +35,14 @@ impl FileSession {
             for (line, _) in read {
                 let line = self.plan_line(line).await;
                 let is_counted = line.due_status == DueStatus::Now
-                    || (self.queue_mode == QueueMode::Requested && line.due_status != DueStatus::Cancelled);
+                    || (self.queue_mode == QueueMode::RequestedBySender && line.due_status != DueStatus::Cancelled);
                 let Some(plan) = line.plan.as_ref().ok().filter(|_| is_counted) else { continue };
                 let is_own = |leg: &Leg| {
                     line.identities.iter().any(|name| name.party == leg.payer)
                         && self.planner.check_acts_for(&*self.caller, &leg.payer).is_ok()
                 };
                 for leg in self
-                    .legs_of(plan)
+                    .resolve_plan_legs(plan)
                     .await?
                     .into_iter()
                     .filter(|leg| is_own(leg) && service.exceeds_approval_threshold(&leg.asset, quantity_max))
@@ -58,7 +58,7 @@ impl FileSession {
     }
 
     /// Returns the plan's legs, reading them from the journal if an acceptance names only the id of its terms.
-    async fn legs_of(&self, plan: &LinePlan) -> Result<Vec<Leg>, Problem> {
+    async fn resolve_plan_legs(&self, plan: &LinePlan) -> Result<Vec<Leg>, Problem> {
         let terms = match &plan.action {
             LineAction::Execute(it) if plan.is_acceptance() => it.terms.as_deref().and_then(|terms| terms.parse().ok()),
             LineAction::Execute(_) | LineAction::Trade(_) | LineAction::AwaitDelivery(..) | LineAction::Cancel(_) => {
@@ -86,9 +86,8 @@ impl FileSession {
         let mut statuses = Vec::new();
         for name in &line.identities {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            statuses.push(
-                self.runner.matcher.line_settlements().own_settlement(name, false).await?.map(|own| own.status()),
-            );
+            statuses
+                .push(self.runner.matcher.line_settlements().find_for_line(name, false).await?.map(|own| own.status()));
         }
         if statuses.contains(&Some(SettlementStatus::Settled))
             || statuses.iter().all(|it| *it == Some(SettlementStatus::Open))

@@ -7,7 +7,7 @@ use trades::{CalendarDay, DueStatus};
 
 use super::{QueueMode, conflicting_line_error};
 use crate::base::error::{EngineError, parse_field};
-use crate::files::amendments::RowOptions;
+use crate::files::amendments::OptionalRowFields;
 use crate::files::immediate::line_state::LineSettlement;
 use crate::files::lines::FileSession;
 use crate::files::plan::{DEFAULT_TRADE_EXPIRY, LineAction, LinePlan};
@@ -28,14 +28,14 @@ impl FileSession {
             LineAction::AwaitDelivery(..) | LineAction::Cancel(_) => false,
         };
         has_queueable_action
-            && (self.queue_mode == QueueMode::Requested
+            && (self.queue_mode == QueueMode::RequestedBySender
                 || (self.queue_mode == QueueMode::ForApproval && due != DueStatus::Held))
     }
 
     /// Returns the line's optional terms, which an amendment in the same file can inherit.
-    pub(in crate::files) fn row_options(&self, line: &PlannedLine) -> Option<RowOptions> {
+    pub(in crate::files) fn optional_row_fields(&self, line: &PlannedLine) -> Option<OptionalRowFields> {
         let plan = line.plan.as_ref().ok().filter(|plan| self.properties.has_amendments && !plan.legs.is_empty())?;
-        self.stated_terms(line, plan).ok().map(RowOptions::from_terms)
+        self.stated_terms(line, plan).ok().map(OptionalRowFields::from_terms)
     }
 
     /// Returns the terms that the line states, with omitted fields filled in from earlier amendments in the same file.
@@ -48,18 +48,18 @@ impl FileSession {
             Some(instant) => Some(zone.date_at(instant)),
             None => day("settlement_date", line.queued_terms.settlement_date)?,
         };
-        Ok(line.merged_options.from_amendments.fill_missing(FileLineTerms {
+        Ok(line.merged_optional_fields.from_amendments.fill_missing(FileLineTerms {
             legs: plan.legs.clone(),
             is_issue: matches!(&plan.action, LineAction::Execute(it) if it.action == InstructionAction::Issue),
             common_reference: common_reference(line, plan),
             date,
-            last_day: day("last_day", line.queued_terms.last_day)?,
+            last_settlement_date: day("last_day", line.queued_terms.last_settlement_day)?,
             priority: line.queued_terms.priority,
         }))
     }
 
     /// Builds the request for the part of the line that is not queued yet, if any.
-    pub(super) async fn new_request(&self, line: &PlannedLine) -> Result<Option<QueuedRequest>, EngineError> {
+    pub(super) async fn build_queued_request(&self, line: &PlannedLine) -> Result<Option<QueuedRequest>, EngineError> {
         let is_new = |party| line.queued_instructions.iter().all(|(known, _)| *known != party);
         let names: Vec<_> = line.identities.iter().filter(|name| is_new(name.party)).collect();
         let (Ok(plan), Some(identity), true) = (&line.plan, names.first(), line.is_queueable) else { return Ok(None) };
@@ -80,7 +80,7 @@ impl FileSession {
         }
         self.check_queueable(line, plan).await?;
         let (terms, book) = (self.stated_terms(line, plan)?, self.planner.names().address_book());
-        let terms = line.merged_options.from_original_rows.clone().unwrap_or_default().fill_missing(terms);
+        let terms = line.merged_optional_fields.from_original_rows.clone().unwrap_or_default().fill_missing(terms);
         let mut amounts = [None, None];
         for leg in &plan.legs {
             amounts[usize::from(leg.payer != identity.party)] =
@@ -92,20 +92,20 @@ impl FileSession {
             _ if terms.is_issue => QueuedAction::Issue,
             _ => QueuedAction::Pay,
         };
-        if action == QueuedAction::Pay && identity.has_common_id && !self.dry_run {
+        if action == QueuedAction::Pay && identity.has_common_trade_id && !self.dry_run {
             // Record the delivery's trade reference, so that the counterparty's receipt instruction can find the
             // delivery.
             self.runner
                 .journal
                 .set_trade_of_delivery(
                     identity.party,
-                    identity.own_reference().clone(),
+                    identity.identifying_reference().clone(),
                     identity.trade_reference.clone(),
                 )
                 .await?;
         }
         let [deliver, receive] = amounts;
-        let (party, reference) = (book.party_text(&identity.party), identity.own_reference().to_string());
+        let (party, reference) = (book.party_text(&identity.party), identity.identifying_reference().to_string());
         Ok(Some(QueuedRequest {
             counterparty: plan
                 .legs
@@ -113,10 +113,10 @@ impl FileSession {
                 .find(|leg| leg.payer == identity.party)
                 .map(|leg| book.party_text(&leg.receiver)),
             receive,
-            counterparty_reference: names.get(1).map(|other| other.own_reference().to_string()),
+            counterparty_reference: names.get(1).map(|other| other.identifying_reference().to_string()),
             common_reference: terms.common_reference.filter(|_| action == QueuedAction::Trade).map(|it| it.to_string()),
             settlement_date: terms.date.map(|date| date.to_string()),
-            last_day: terms.last_day.map(|date| date.to_string()),
+            last_day: terms.last_settlement_date.map(|date| date.to_string()),
             priority: terms.priority,
             hold: line.is_held(),
             file: self.source_file.id,
@@ -133,8 +133,8 @@ impl FileSession {
             // Ignore a hold by the line's own party (index 0), because this line releases it. A counterparty's hold
             // still applies.
             let is_stopped = line.may_be_held_or_cancelled
-                && (journal.is_cancelled(name.note_id()).await?
-                    || (index > 0 && journal.is_awaiting_release(name.note_id()).await?));
+                && (journal.is_reference_cancelled(name.reference_id()).await?
+                    || (index > 0 && journal.is_awaiting_release(name.reference_id()).await?));
             // Queue a held line even if its party already has an open offer. Another desk made that offer from its own
             // queue, and holds are shared with other desks only through the queue.
             let is_held_offer = |settlement: &LineSettlement| {
@@ -148,7 +148,7 @@ impl FileSession {
                     .runner
                     .matcher
                     .line_settlements()
-                    .own_settlement(name, false)
+                    .find_for_line(name, false)
                     .await?
                     .is_some_and(|settlement| !is_held_offer(&settlement))
             {
@@ -162,7 +162,7 @@ impl FileSession {
         if let Some(other) = line.related_lines.conflicting_line.filter(|_| line.is_contradicted()) {
             return Err(conflicting_line_error(other));
         }
-        if line.queued_terms.is_amendment && line.merged_options.from_original_rows.is_none() {
+        if line.queued_terms.is_amendment && line.merged_optional_fields.from_original_rows.is_none() {
             let reason = "is not queued, so there is nothing to amend: send it as a new trade instead of an amendment";
             return Err(Problem::bad_request("reference", reason).into());
         }
@@ -191,7 +191,7 @@ impl FileSession {
 /// that sorts first.
 fn common_reference(line: &PlannedLine, plan: &LinePlan) -> Option<SettlementReference> {
     let (LineAction::Trade(sides), Some(name)) = (&plan.action, line.identities.first()) else { return None };
-    if name.has_common_id {
+    if name.has_common_trade_id {
         return Some(name.trade_reference.clone());
     }
     let side = sides.first().filter(|side| side.reference != side.counterparty_reference)?;

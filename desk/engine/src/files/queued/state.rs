@@ -24,7 +24,7 @@ impl FileSession {
             .runner
             .instruction_service
             .file_change_processor()
-            .view_for_line(&self.caller.visibility(), number)
+            .instruction_view_for_report(&self.caller.visibility(), number)
             .await?;
         let is_final = view.state.is_final();
         report.description.get_or_insert_with(|| view.understood.clone());
@@ -36,9 +36,9 @@ impl FileSession {
                 format!("as amended: {}", view.understood)
             });
         }
-        match report_status(view.state) {
+        match report_status_for_state(view.state) {
             None if self.dry_run => {
-                report.has_settled_before = true;
+                report.was_already_settled = true;
                 report.add_remark("already settled, and will not settle again");
             }
             None => {
@@ -68,11 +68,11 @@ impl FileSession {
                 };
                 let is_matched = (view.action != QueuedAction::Pay && view.action != QueuedAction::Issue)
                     .then_some(view.matched || view.action == QueuedAction::Swap);
-                report.status = if is_final { LineStatus::NotDue } else { LineStatus::Open };
+                report.status = if is_final { LineStatus::NotDue } else { LineStatus::AwaitingCounterparty };
                 report.queued_outcome = Some(QueuedOutcome { status, is_matched, is_caused_by_counterparty });
                 report.add_remark(&explain_queued_state(&view));
                 let first_difference = view.near_matches.first().and_then(|near| near.differences.first());
-                report.reason = first_difference.map(|difference| mismatch_reason(difference, is_purchase));
+                report.unsettled_reason = first_difference.map(|difference| mismatch_reason(difference, is_purchase));
             }
         }
         report.instruction = Some(Box::new(view));
@@ -90,7 +90,7 @@ impl FileSession {
             .runner
             .instruction_service
             .file_change_processor()
-            .view_for_line(&self.caller.visibility(), number)
+            .instruction_view_for_report(&self.caller.visibility(), number)
             .await?;
         let remark = format!("the queued instruction under its reference is {}", view.state.display_name());
         match report.description.is_some() {
@@ -133,7 +133,7 @@ pub(super) const fn queued_outcome(status: QueuedStatus) -> QueuedOutcome {
 }
 
 /// Maps an instruction's state to its status in a report. Returns `None` if the instruction has settled.
-const fn report_status(state: QueuedState) -> Option<QueuedStatus> {
+const fn report_status_for_state(state: QueuedState) -> Option<QueuedStatus> {
     Some(match state {
         QueuedState::AwaitingApproval => QueuedStatus::AwaitingApproval,
         QueuedState::OnHold => QueuedStatus::OnHold,

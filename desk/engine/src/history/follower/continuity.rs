@@ -18,12 +18,12 @@ const PAGES_MAX: usize = 100;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LedgerContinuity {
     /// The ledger's history contains the journal's head.
-    HasHead,
+    ContainsJournalHead,
     /// The ledger contains every transaction up to the journal's head, but the batches after the journal's last event
     /// may be numbered differently.
-    HasTransactions,
+    ContainsJournalTransactions,
     /// The ledger has the journal's last event. Later transactions may have been rolled back.
-    HasLastEvent,
+    ContainsLastJournalEvent,
     /// The ledger has pruned the history that the check needs.
     Unverifiable,
     /// The ledger's history differs from the journal's.
@@ -45,7 +45,7 @@ pub(super) async fn fetch_incarnation(client: &Client) -> Result<ClusterIncarnat
     Ok(ClusterIncarnation {
         cluster: cluster.identity.cluster,
         incarnation: client.ledger_in_use().and_then(|ledger| ledger.incarnation()),
-        members: cluster.members.iter().filter_map(|member| Some((member.node, member.key?))).collect(),
+        node_ids_and_keys: cluster.members.iter().filter_map(|member| Some((member.node, member.key?))).collect(),
     })
 }
 
@@ -64,22 +64,24 @@ pub(super) async fn check_continuity(
         match has_log_prefix(client, newest, journal_head.size, &journal_head.log_root).await? {
             Some(false) => return Ok(LedgerContinuity::Diverged),
             Some(true) | None if is_same_incarnation && journal_head.batch <= newest.batch => {
-                return Ok(LedgerContinuity::HasHead);
+                return Ok(LedgerContinuity::ContainsJournalHead);
             }
             Some(true) if has_matching_batch(client, journal_head, newest).await? => {
-                return Ok(LedgerContinuity::HasHead);
+                return Ok(LedgerContinuity::ContainsJournalHead);
             }
-            Some(true) => return Ok(LedgerContinuity::HasTransactions),
+            Some(true) => return Ok(LedgerContinuity::ContainsJournalTransactions),
             None => {}
         }
     }
     Ok(match &journal.last_event {
-        None if journal.head.is_none() && journal.is_same_incarnation != Some(false) => LedgerContinuity::HasHead,
-        Some(_) if journal.head.is_none() && is_same_incarnation => LedgerContinuity::HasLastEvent,
+        None if journal.head.is_none() && journal.is_same_incarnation != Some(false) => {
+            LedgerContinuity::ContainsJournalHead
+        }
+        Some(_) if journal.head.is_none() && is_same_incarnation => LedgerContinuity::ContainsLastJournalEvent,
         Some(last) => match retains_event(client, last).await? {
-            Some(true) => LedgerContinuity::HasLastEvent,
+            Some(true) => LedgerContinuity::ContainsLastJournalEvent,
             _ if journal.is_same_incarnation.is_none() && has_unspent_output(client, last).await? => {
-                LedgerContinuity::HasLastEvent
+                LedgerContinuity::ContainsLastJournalEvent
             }
             Some(false) => LedgerContinuity::Diverged,
             None => LedgerContinuity::Unverifiable,
@@ -112,7 +114,7 @@ async fn retains_event(client: &Client, record: &SettlementRecord) -> Result<Opt
         (event.transaction, event.sequence, head.log_time) == (record.transaction, record.sequence(), record.time)
     });
     // Exclude a record that was imported from the ledger's state (batch 0), because it has no exact time to compare.
-    let is_own_reference = *given_to == record.event && record.batch > 0;
+    let is_own_reference = *given_to == record.event_kind && record.batch > 0;
     // Check read access again, because the query may have revealed that the ledger blocks the party's reads.
     let is_conclusive = is_readable() && status.forgotten.is_none() && (status.found.is_none() || is_own_reference);
     Ok((is_retained || is_conclusive).then_some(is_retained))

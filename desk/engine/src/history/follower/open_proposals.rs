@@ -13,7 +13,7 @@ use ledger::view::LiveOutput;
 use ledger::{Allocation, Contract, EventKind, Head, Origin, Party, SettlementEvent, TermsId};
 use proto::Problem;
 
-use super::{Interruption, classify_journal_error};
+use super::{StreamInterruption, classify_journal_error};
 use crate::history::journal::{HistoryPoint, Journal};
 use crate::model::record::{EventTime, SettlementRecord, SettlementStatus, first_event_position};
 
@@ -25,7 +25,7 @@ pub(super) async fn reconcile_open_proposals(
     parties: &BTreeSet<Party>,
     gap_end: &HistoryPoint,
     next_batch: u64,
-) -> Result<(), Interruption> {
+) -> Result<(), StreamInterruption> {
     let open = fetch_open_proposals(client, parties).await?;
     let state_batch = client.position(Consistency::Linearizable).await?.batch;
     let (mut lookups, mut corrections, mut ends) = (Vec::new(), Vec::new(), BTreeMap::new());
@@ -33,12 +33,10 @@ pub(super) async fn reconcile_open_proposals(
         if !record.parties().into_iter().any(|party| client.can_read_for(&party)) {
             continue;
         }
-        let open_proposal = record.terms.and_then(|terms| open.get(&terms));
-        if record
-            .allocations
-            .iter()
-            .all(|allocation| open_proposal.is_some_and(|open_proposal| is_locked(open_proposal, allocation)))
-        {
+        let open_proposal = record.terms_id.and_then(|terms| open.get(&terms));
+        if record.allocations.iter().all(|allocation| {
+            open_proposal.is_some_and(|open_proposal| is_allocation_locked(open_proposal, allocation))
+        }) {
             continue;
         }
         lookups.push(async move { Ok((retained_end_event(client, &record).await?, record)) }.boxed());
@@ -55,7 +53,10 @@ pub(super) async fn reconcile_open_proposals(
     }
     let corrected_records = run_concurrently(corrections).await?.into_iter().flatten().collect();
     journal.backfill(ends.into_values().collect()).await.map_err(classify_journal_error)?;
-    journal.correct_records(corrected_records, gap_end.position()).await.map_err(classify_journal_error)?;
+    journal
+        .apply_record_corrections(corrected_records, gap_end.next_event_position_min())
+        .await
+        .map_err(classify_journal_error)?;
 
     let (mut corrected_records, mut lookups) = (Vec::new(), Vec::new());
     for (terms, mut proposal) in open {
@@ -67,8 +68,12 @@ pub(super) async fn reconcile_open_proposals(
         }
     }
     let mut imported_records: Vec<_> = run_concurrently(lookups).await?.into_iter().flatten().collect();
-    imported_records.sort_by_key(|record| (record.position, record.allocations.last().map(|(origin, _)| origin.index)));
-    journal.correct_records(corrected_records, gap_end.position()).await.map_err(classify_journal_error)?;
+    imported_records
+        .sort_by_key(|record| (record.journal_position, record.allocations.last().map(|(origin, _)| origin.index)));
+    journal
+        .apply_record_corrections(corrected_records, gap_end.next_event_position_min())
+        .await
+        .map_err(classify_journal_error)?;
     journal.import_proposals(imported_records, state_batch).await.map_err(classify_journal_error)
 }
 
@@ -106,7 +111,7 @@ async fn retained_end_event(
     let proposed_as = record.references.iter().rfind(|(.., kind)| *kind == EventKind::Proposed);
     let Some((party, reference, _)) = proposed_as else { return Ok(None) };
     let closing_event = client.reference_status(party, reference, Consistency::Linearizable).await?.ended;
-    Ok(closing_event.filter(|(event, _)| event.terms == record.terms))
+    Ok(closing_event.filter(|(event, _)| event.terms == record.terms_id))
 }
 
 /// Whether the event releases all of the record's allocations.
@@ -123,7 +128,7 @@ async fn without_released_allocations(
     gap_end: &HistoryPoint,
     next_batch: u64,
 ) -> Result<Option<SettlementRecord>, Problem> {
-    let Some(terms) = record.terms else { return Ok(None) };
+    let Some(terms) = record.terms_id else { return Ok(None) };
     // Read the proposal before the status, so that an allocation that ends between the two reads appears in one of
     // them.
     let open_proposal = client.proposal(&terms, Consistency::Linearizable).await?;
@@ -145,7 +150,7 @@ async fn without_released_allocations(
     }
     let previous_count = record.allocations.len();
     record.allocations.retain(|allocation| {
-        open_proposal.as_ref().is_some_and(|open_proposal| is_locked(open_proposal, allocation))
+        open_proposal.as_ref().is_some_and(|open_proposal| is_allocation_locked(open_proposal, allocation))
             || upcoming_events
                 .iter()
                 .any(|event| event.kind == EventKind::Settled || event.allocations.contains(allocation))
@@ -156,7 +161,7 @@ async fn without_released_allocations(
         let (event, transaction) = ended_by
             .filter(|_| upcoming_events.is_empty())
             .map_or((EventKind::Proposed, record.transaction), |by| (end, by));
-        record = SettlementRecord { event, transaction, batch: 0, time: gap_end.time, ..record };
+        record = SettlementRecord { event_kind: event, transaction, batch: 0, time: gap_end.time, ..record };
     }
     Ok((record.allocations.len() < previous_count).then_some(record))
 }
@@ -192,17 +197,17 @@ async fn proposal_record(
         }
     };
     if let Some(record) =
-        event.zip(event_time).and_then(|(event, event_time)| SettlementRecord::after_event(None, &event, event_time))
+        event.zip(event_time).and_then(|(event, event_time)| SettlementRecord::apply_event(None, &event, event_time))
     {
         return Ok(Some(SettlementRecord { allocations, ..record }));
     }
     Ok(Some(SettlementRecord {
-        position: first_event_position(last.place.sequence),
-        event: EventKind::Proposed,
+        journal_position: first_event_position(last.place.sequence),
+        event_kind: EventKind::Proposed,
         transaction,
         batch: 0,
         time: gap_end.time,
-        terms: Some(terms),
+        terms_id: Some(terms),
         legs: proposal.terms.legs.clone(),
         nonce: proposal.terms.nonce,
         allocations,
@@ -210,7 +215,7 @@ async fn proposal_record(
     }))
 }
 
-fn is_locked(proposal: &Proposal, (origin, _): &(Origin, Allocation)) -> bool {
+fn is_allocation_locked(proposal: &Proposal, (origin, _): &(Origin, Allocation)) -> bool {
     proposal.allocations.iter().any(|output| output.origin == *origin)
 }
 

@@ -15,7 +15,7 @@ use proto::Problem;
 
 use super::continuity::{self, JournalEnd, LedgerContinuity, retained_history_start, stream_ended_error};
 use super::open_proposals::reconcile_open_proposals;
-use super::{COMMIT_BATCHES_MAX, Follower, Interruption, classify_journal_error};
+use super::{COMMIT_BATCHES_MAX, LedgerFollower, StreamInterruption, classify_journal_error};
 use crate::base::error::DeskFault;
 use crate::history::journal::{ClusterIncarnation, FollowedLedger, GapCause, HistoryPoint, JournalGap};
 
@@ -29,13 +29,13 @@ pub(super) struct ResumedStream {
     pub(super) incarnation: ClusterIncarnation,
 }
 
-impl Follower {
+impl LedgerFollower {
     /// Prepares the journal for the next events of `parties`, and opens the stream of those events.
     pub(super) async fn resume(
         &self,
         followed: &mut FollowedLedger,
         parties: BTreeSet<Party>,
-    ) -> Result<ResumedStream, Interruption> {
+    ) -> Result<ResumedStream, StreamInterruption> {
         let incarnation = continuity::fetch_incarnation(&self.client).await?;
         let (parties, unreadable): (BTreeSet<Party>, BTreeSet<Party>) =
             parties.into_iter().partition(|party| self.client.can_read_for(party));
@@ -112,7 +112,7 @@ impl Follower {
         previous_incarnation: Option<&ClusterIncarnation>,
         incarnation: &ClusterIncarnation,
         newest: &Head,
-    ) -> Result<HistoryPoint, Interruption> {
+    ) -> Result<HistoryPoint, StreamInterruption> {
         let is_same_incarnation =
             previous_incarnation.and_then(|previous_incarnation| previous_incarnation.is_same(incarnation));
         let last_journal_event = self.journal.last_event().await.map_err(classify_journal_error)?;
@@ -121,7 +121,7 @@ impl Follower {
         if is_injected(InjectedBug::RestoreUnnoticed)
             && matches!(continuity, LedgerContinuity::Diverged | LedgerContinuity::Unverifiable)
         {
-            continuity = LedgerContinuity::HasLastEvent;
+            continuity = LedgerContinuity::ContainsLastJournalEvent;
         }
         let batch = end
             .head
@@ -130,12 +130,12 @@ impl Follower {
             .unwrap_or_default();
         let is_continuity_assumed = self.is_continuity_assumed.load(Ordering::Relaxed) && !self.is_verified();
         followed.head = match (continuity, &end.last_event) {
-            (LedgerContinuity::HasHead, _) => end.head,
-            (LedgerContinuity::HasTransactions, last_journal_event) => end.head.map(|head| Head {
+            (LedgerContinuity::ContainsJournalHead, _) => end.head,
+            (LedgerContinuity::ContainsJournalTransactions, last_journal_event) => end.head.map(|head| Head {
                 batch: last_journal_event.as_ref().map_or(0, |last_journal_event| last_journal_event.batch),
                 ..head
             }),
-            (LedgerContinuity::HasLastEvent, _) => None,
+            (LedgerContinuity::ContainsLastJournalEvent, _) => None,
             (LedgerContinuity::Unverifiable | LedgerContinuity::Diverged, None) if !self.is_verified() => {
                 self.journal.reset().await.map_err(classify_journal_error)?;
                 *followed = FollowedLedger::default();
@@ -143,21 +143,26 @@ impl Follower {
             }
             (LedgerContinuity::Unverifiable, Some(_)) if is_continuity_assumed => None,
             (LedgerContinuity::Unverifiable, _) => {
-                return Err(Interruption::Fatal(DeskFault::LedgerUnverifiable { batch }));
+                return Err(StreamInterruption::Fatal(DeskFault::LedgerUnverifiable { batch }));
             }
-            (LedgerContinuity::Diverged, _) => return Err(Interruption::Fatal(DeskFault::OtherLedger { batch })),
+            (LedgerContinuity::Diverged, _) => {
+                return Err(StreamInterruption::Fatal(DeskFault::LedgerHistoryMismatch { batch }));
+            }
         };
         let point = followed.head.as_ref().map(HistoryPoint::after_head);
         let point = point.or(end.last_event.as_ref().map(HistoryPoint::after_event)).unwrap_or(HistoryPoint::BEGINNING);
         // Do not treat a missing incarnation as a change if the histories match, because older desk versions did not
         // record it.
         let is_first_start = previous_incarnation.is_none()
-            && matches!(continuity, LedgerContinuity::HasHead | LedgerContinuity::HasTransactions);
+            && matches!(
+                continuity,
+                LedgerContinuity::ContainsJournalHead | LedgerContinuity::ContainsJournalTransactions
+            );
         // Do not treat a reconnection to the same history as a change of incarnation. A newly formed cluster may have
         // had no incarnation id or node keys to compare.
-        let is_uninterrupted = self.is_verified() && continuity == LedgerContinuity::HasHead;
+        let is_uninterrupted = self.is_verified() && continuity == LedgerContinuity::ContainsJournalHead;
         if is_same_incarnation != Some(true) && !is_first_start && !is_uninterrupted {
-            self.journal.end_incarnation(point.position()).await.map_err(classify_journal_error)?;
+            self.journal.end_incarnation(point.next_event_position_min()).await.map_err(classify_journal_error)?;
         }
         Ok(point)
     }
@@ -175,7 +180,7 @@ impl Follower {
         let mut retained_from = HistoryPoint::BEGINNING;
         loop {
             let start_batch = from.max(retained_from.batch);
-            match self.client.events_with_inferred(start_batch, &watched_parties).await {
+            match self.client.watch_declared_and_inferred_events(start_batch, &watched_parties).await {
                 Err(pruned) if pruned.earliest_batch > Some(start_batch) => {
                     retained_from = retained_history_start(&self.client).await?
                 }
@@ -193,7 +198,7 @@ impl Follower {
         next: &HistoryPoint,
         retained_from: &HistoryPoint,
         is_first_start: bool,
-    ) -> Result<Vec<JournalGap>, Interruption> {
+    ) -> Result<Vec<JournalGap>, StreamInterruption> {
         let gap = |cause, from: &HistoryPoint, until: &HistoryPoint, parties| JournalGap {
             from: *from,
             until: *until,
@@ -215,7 +220,8 @@ impl Follower {
             false if old.is_empty() => gap(GapCause::NewJournal, beginning, pruned_end, added),
             false => gap(GapCause::AddedParty, beginning, pruned_end, added),
         });
-        if is_first_start && self.journal.legacy_cursor_limit().await.map_err(classify_journal_error)?.is_some() {
+        if is_first_start && self.journal.legacy_cursor_end_position().await.map_err(classify_journal_error)?.is_some()
+        {
             gaps.push(gap(GapCause::NotRecorded, beginning, next, keyless(&old)));
             gaps.push(gap(GapCause::NotRecorded, beginning, pruned_end, &old - &keyless(&old)));
         }
@@ -229,7 +235,7 @@ impl Follower {
         party: Party,
         from: HistoryPoint,
         until: HistoryPoint,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), StreamInterruption> {
         if from.sequence >= until.sequence || from.batch >= until.batch {
             return Ok(());
         }
@@ -246,7 +252,7 @@ impl Follower {
 
     /// Backfills past events into the journal, up to the end of `gap`. If there are any such events, also records
     /// `gap`, because the journal's readers may already have moved past their positions.
-    async fn backfill(&self, events: EventBatches, gap: JournalGap) -> Result<(), Interruption> {
+    async fn backfill(&self, events: EventBatches, gap: JournalGap) -> Result<(), StreamInterruption> {
         let (until, mut gap) = (gap.until.batch, Some(gap));
         tracing::info!(until, "reading the history of newly added parties");
         let mut events = events.ready_chunks(COMMIT_BATCHES_MAX);

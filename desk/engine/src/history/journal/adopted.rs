@@ -24,7 +24,9 @@ impl Journal {
             tables.execute("UPDATE origin SET adopted_at = ?", [to_sql_integer(batch)])?;
             transaction.commit()
         };
-        self.run_unverified(write).await.map(|()| _ = self.proposal_import_count.fetch_add(1, Ordering::Relaxed))
+        self.run_database_job_unverified(write)
+            .await
+            .map(|()| _ = self.proposal_import_count.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Returns how many times open proposals have been imported from the ledger's state since startup.
@@ -34,35 +36,42 @@ impl Journal {
 
     /// Corrects settlement records to match the ledger's state. If a settlement has ended, adds an event at an unused
     /// position before `gap_end`. Otherwise replaces the settlement's last record.
-    pub(crate) async fn correct_records(&self, records: Vec<SettlementRecord>, gap_end: u64) -> Result<(), Problem> {
+    pub(crate) async fn apply_record_corrections(
+        &self,
+        records: Vec<SettlementRecord>,
+        gap_end: u64,
+    ) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let (transaction, mut free_position) =
                 (tables.connection.unchecked_transaction()?, gap_end.saturating_sub(1));
             for record in records {
-                while free_position > record.position && tables.event_at(free_position)?.is_some() {
+                while free_position > record.journal_position && tables.event_at(free_position)?.is_some() {
                     free_position -= 1;
                 }
-                if record.allocations.is_empty() && free_position > record.position {
+                if record.allocations.is_empty() && free_position > record.journal_position {
                     tables.execute(
                         "UPDATE events SET status = NULL WHERE position = ?",
-                        [to_sql_integer(record.position)],
+                        [to_sql_integer(record.journal_position)],
                     )?;
-                    tables.import_record(SettlementRecord { position: free_position, ..record })?;
+                    tables.import_record(SettlementRecord { journal_position: free_position, ..record })?;
                 } else {
-                    let row =
-                        params![record.status().name(), canonical_bytes(&record), to_sql_integer(record.position)];
+                    let row = params![
+                        record.status().name(),
+                        canonical_bytes(&record),
+                        to_sql_integer(record.journal_position)
+                    ];
                     tables.execute("UPDATE events SET status = ?, record = ? WHERE position = ?", row)?;
                 }
             }
             transaction.commit()
         };
-        self.run_unverified(write).await
+        self.run_database_job_unverified(write).await
     }
 
     /// Returns the latest record of each open proposal.
     pub(crate) async fn open_proposals(&self) -> Result<Vec<SettlementRecord>, Problem> {
         let query = "SELECT record FROM events WHERE status = 'open' ORDER BY position";
-        self.run_unverified(move |tables| {
+        self.run_database_job_unverified(move |tables| {
             tables.connection.prepare_cached(query)?.query_map([], decode_first_column)?.collect()
         })
         .await
@@ -71,7 +80,7 @@ impl Journal {
     /// Finds a settlement by the id of its terms, even if the journal has not been verified against the ledger yet.
     /// Used by the follower.
     pub(crate) async fn find_by_terms_unverified(&self, terms: TermsId) -> Result<Option<SettlementRecord>, Problem> {
-        self.run_unverified(move |tables| tables.find_by_terms(&terms)).await
+        self.run_database_job_unverified(move |tables| tables.find_by_terms(&terms)).await
     }
 }
 
@@ -79,10 +88,11 @@ impl JournalTables<'_> {
     fn import_record(&self, mut record: SettlementRecord) -> Result<()> {
         // Use the next free position, because one transaction may have made several proposals, and their event indexes
         // are unknown.
-        while self.event_at(record.position)?.is_some() {
-            record.position += 1;
+        while self.event_at(record.journal_position)?.is_some() {
+            record.journal_position += 1;
         }
-        let (position, terms) = (to_sql_integer(record.position), record.terms.as_ref().map(TermsId::as_bytes));
+        let (position, terms) =
+            (to_sql_integer(record.journal_position), record.terms_id.as_ref().map(TermsId::as_bytes));
         // For a record built from the ledger's state, reuse the preceding event's time. The record's own time is only
         // an upper bound, and the `time` column must never decrease.
         let query = "SELECT time FROM events WHERE position < ? ORDER BY position DESC LIMIT 1";
@@ -114,14 +124,14 @@ impl JournalTables<'_> {
         let query = "SELECT record FROM unnamed JOIN events USING (position) WHERE party = ? AND nonce = ?";
         let Some(adopted) = self.query_one::<SettlementRecord>(query, key)? else { return Ok(false) };
         let transaction = self.connection.unchecked_transaction()?;
-        for mut record in self.settlement_history_at(adopted.position)? {
-            if record.event_with_reference(party, reference).is_none() {
+        for mut record in self.settlement_history_at(adopted.journal_position)? {
+            if record.event_kind_for_reference(party, reference).is_none() {
                 record.references.insert(0, (*party, reference.clone(), EventKind::Proposed));
             }
-            let row = params![canonical_bytes(&record), to_sql_integer(record.position)];
+            let row = params![canonical_bytes(&record), to_sql_integer(record.journal_position)];
             self.execute("UPDATE events SET record = ? WHERE position = ?", row)?;
         }
-        self.index_reference(party, reference, to_sql_integer(adopted.position))?;
+        self.index_reference(party, reference, to_sql_integer(adopted.journal_position))?;
         self.execute("DELETE FROM unnamed WHERE party = ? AND nonce = ?", key)?;
         transaction.commit().map(|()| true)
     }

@@ -41,7 +41,7 @@ impl HistoryPoint {
     }
 
     /// Returns a lower bound on the position of any event after this point.
-    pub const fn position(&self) -> u64 {
+    pub const fn next_event_position_min(&self) -> u64 {
         first_event_position(self.sequence)
     }
 }
@@ -124,7 +124,10 @@ impl Journal {
     /// Returns the point up to which the journal had followed a party when its read credential lapsed.
     pub(crate) async fn credential_lapse_point(&self, party: Party) -> Result<Option<HistoryPoint>, Problem> {
         let is_lapse = move |row: &JournalGap| row.from == row.until && row.parties.contains(&party);
-        self.run_unverified(move |tables| Ok(tables.gap_rows()?.into_iter().rfind(is_lapse).map(|row| row.from))).await
+        self.run_database_job_unverified(move |tables| {
+            Ok(tables.gap_rows()?.into_iter().rfind(is_lapse).map(|row| row.from))
+        })
+        .await
     }
 
     /// Accepts the operator's assertion that the older desk version that wrote this journal did not miss any events.
@@ -147,7 +150,7 @@ impl Journal {
             job(tables)?;
             tables.gaps().map(|gaps| drop(gaps_sender.send_replace(Arc::new(gaps))))
         };
-        self.run_unverified(change).await
+        self.run_database_job_unverified(change).await
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) struct ClusterIncarnation {
     /// The incarnation id, or `None` before protocol 6.
     pub(crate) incarnation: Option<[u8; 16]>,
     /// The members' node ids and keys. A restored or new cluster shares none with its predecessor.
-    pub(crate) members: BTreeSet<(u64, Party)>,
+    pub(crate) node_ids_and_keys: BTreeSet<(u64, Party)>,
 }
 
 impl ClusterIncarnation {
@@ -29,14 +29,14 @@ impl ClusterIncarnation {
         match self.incarnation.zip(other.incarnation) {
             _ if self.cluster != other.cluster => Some(false),
             Some((one, other)) => Some(one == other),
-            None => (!self.members.is_disjoint(&other.members)).then_some(true),
+            None => (!self.node_ids_and_keys.is_disjoint(&other.node_ids_and_keys)).then_some(true),
         }
     }
 
     /// Returns a short hash of this incarnation. A cursor that does not point to an event includes this hash to
     /// identify its ledger.
     pub(crate) fn short_hash(&self) -> u64 {
-        crate::model::position::hash_to_tag(&match self.incarnation {
+        crate::model::position::hash_to_cursor_tag(&match self.incarnation {
             Some(incarnation) => canonical_bytes(&(self.cluster, incarnation)),
             None => canonical_bytes(self),
         })
@@ -47,7 +47,10 @@ impl Journal {
     /// Returns the incarnation that the journal last followed, or `None` if the journal is new or was written only by
     /// an earlier release.
     pub(crate) async fn incarnation(&self) -> Result<Option<ClusterIncarnation>, Problem> {
-        self.run_unverified(|tables| tables.query_one("SELECT life FROM origin WHERE life IS NOT NULL", [])).await
+        self.run_database_job_unverified(|tables| {
+            tables.query_one("SELECT life FROM origin WHERE life IS NOT NULL", [])
+        })
+        .await
     }
 
     /// Records the followed parties, the journal's head and the cluster incarnation.
@@ -66,7 +69,7 @@ impl Journal {
             )?;
             transaction.commit()
         };
-        self.run_unverified(write).await
+        self.run_database_job_unverified(write).await
     }
 
     /// Records that the cluster's previous incarnation has ended, so that its history is valid only up to `position`.
@@ -78,7 +81,7 @@ impl Journal {
             tables.execute(query, [to_sql_integer(position)])?;
             transaction.commit()
         };
-        self.run_unverified(write).await
+        self.run_database_job_unverified(write).await
     }
 
     /// Resets a journal that has no events to its initial state.
@@ -94,31 +97,39 @@ impl Journal {
         self.change_gaps(write).await
     }
 
-    /// Whether the cluster incarnation whose short hash is `tag` has the same history as the journal up to `position`.
-    pub(crate) async fn shares_history(&self, tag: u64, position: u64) -> Result<bool, Problem> {
+    /// Whether the cluster incarnation whose short hash is `incarnation_hash` has the same history as the journal up to
+    /// `position`.
+    pub(crate) async fn shares_history_with_incarnation(
+        &self,
+        incarnation_hash: u64,
+        position: u64,
+    ) -> Result<bool, Problem> {
         let query = "SELECT 1 FROM lives WHERE tag = ? AND until >= ?";
-        self.run(move |tables| {
-            tables.connection.prepare_cached(query)?.exists((tag.to_be_bytes(), to_sql_integer(position)))
+        self.run_database_job(move |tables| {
+            tables.connection.prepare_cached(query)?.exists((incarnation_hash.to_be_bytes(), to_sql_integer(position)))
         })
         .await
     }
 
     /// Returns the position below which legacy cursors are valid for this journal. Older desk versions issued these
     /// cursors, which do not identify their ledger. Returns `None` if the journal never had format 1.
-    pub(crate) async fn legacy_cursor_limit(&self) -> Result<Option<u64>, Problem> {
+    pub(crate) async fn legacy_cursor_end_position(&self) -> Result<Option<u64>, Problem> {
         let query = "SELECT plain_until FROM origin WHERE plain_until IS NOT NULL";
         let read =
             move |tables: &JournalTables<'_>| tables.connection.query_row(query, [], |row| row.get(0)).optional();
-        Ok(self.run_unverified(read).await?.map(i64::unsigned_abs))
+        Ok(self.run_database_job_unverified(read).await?.map(i64::unsigned_abs))
     }
 
     /// Whether the outbox belongs to this journal: its transactions were built by the same desk, for the same ledger
     /// history.
     pub(crate) async fn owns_outbox(&self) -> Result<bool, Problem> {
-        self.run(|tables| tables.connection.query_row("SELECT is_outbox_own FROM origin", [], |row| row.get(0))).await
+        self.run_database_job(|tables| {
+            tables.connection.query_row("SELECT is_outbox_own FROM origin", [], |row| row.get(0))
+        })
+        .await
     }
 
     pub(crate) async fn take_outbox_ownership(&self) -> Result<(), Problem> {
-        self.run(|tables| tables.execute("UPDATE origin SET is_outbox_own = 1", [])).await
+        self.run_database_job(|tables| tables.execute("UPDATE origin SET is_outbox_own = 1", [])).await
     }
 }

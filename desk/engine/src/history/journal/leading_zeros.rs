@@ -9,7 +9,7 @@ use super::tables::JournalTables;
 use crate::model::record::SettlementRecord;
 
 /// The maximum number of digits to which a numeric reference is zero-padded when searching for its variants.
-const DIGITS_MAX: usize = 24;
+const PADDED_REFERENCE_DIGITS_MAX: usize = 24;
 
 impl Journal {
     /// Returns the party's settlements whose references differ from `number` only in leading zeros, each with its
@@ -20,7 +20,7 @@ impl Journal {
         number: &SettlementReference,
     ) -> std::result::Result<Vec<(String, SettlementRecord)>, Problem> {
         let number = number.to_string();
-        self.run(move |tables| tables.find_leading_zero_variants(&party, &number)).await
+        self.run_database_job(move |tables| tables.find_leading_zero_variants(&party, &number)).await
     }
 }
 
@@ -33,7 +33,7 @@ impl JournalTables<'_> {
         }
         let query = "SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?";
         let (digits, mut found) = (number.trim_start_matches('0'), Vec::new());
-        for reference in (digits.len()..=DIGITS_MAX).map(|width| format!("{digits:0>width$}")) {
+        for reference in (digits.len()..=PADDED_REFERENCE_DIGITS_MAX).map(|width| format!("{digits:0>width$}")) {
             match self.query_one(query, params![reference, party.as_bytes()])? {
                 Some(_) if reference == number => return Ok(Vec::new()),
                 record => found.extend(record.map(|record| (reference, record))),

@@ -15,17 +15,17 @@ pub(crate) struct MarkerIndex(Mutex<MarkerIndexState>);
 
 #[derive(Debug)]
 struct MarkerIndexState {
-    names_by_party: BTreeMap<Party, BTreeSet<[u8; MARKER_NAME_BYTES]>>,
+    marker_names_by_party: BTreeMap<Party, BTreeSet<[u8; MARKER_NAME_BYTES]>>,
     /// The names of each party's markers (on-ledger records of holds and cancellations), in insertion order.
-    insertion_order: BTreeMap<Party, Vec<[u8; MARKER_NAME_BYTES]>>,
+    marker_names_in_insertion_order: BTreeMap<Party, Vec<[u8; MARKER_NAME_BYTES]>>,
     last_added_at: Instant,
 }
 
 impl MarkerIndex {
     pub(super) fn load(connection: &Connection) -> rusqlite::Result<Self> {
         let index = Self(Mutex::new(MarkerIndexState {
-            names_by_party: BTreeMap::new(),
-            insertion_order: BTreeMap::new(),
+            marker_names_by_party: BTreeMap::new(),
+            marker_names_in_insertion_order: BTreeMap::new(),
             last_added_at: Instant::now(),
         }));
         let mut query =
@@ -42,17 +42,17 @@ impl MarkerIndex {
     }
 
     pub(crate) fn has_markers(&self, party: &Party) -> bool {
-        self.0.lock().names_by_party.contains_key(party)
+        self.0.lock().marker_names_by_party.contains_key(party)
     }
 
     pub(crate) fn contains(&self, party: &Party, name: &[u8; MARKER_NAME_BYTES]) -> bool {
-        self.0.lock().names_by_party.get(party).is_some_and(|names| names.contains(name))
+        self.0.lock().marker_names_by_party.get(party).is_some_and(|names| names.contains(name))
     }
 
     /// Returns the name of the party's marker (on-ledger record of a hold or cancellation) at `index`, in insertion
     /// order.
     pub(crate) fn nth_marker_name(&self, party: &Party, index: usize) -> Option<[u8; MARKER_NAME_BYTES]> {
-        self.0.lock().insertion_order.get(party)?.get(index).copied()
+        self.0.lock().marker_names_in_insertion_order.get(party)?.get(index).copied()
     }
 
     /// Returns when a marker (on-ledger record of a hold or cancellation) was last added to the index. Every marker in
@@ -65,8 +65,8 @@ impl MarkerIndex {
         let mut name = [0; MARKER_NAME_BYTES];
         if reference.strip_prefix(MARKER_PREFIX).is_some_and(|digits| hex::decode_to_slice(digits, &mut name).is_ok()) {
             let mut markers = self.0.lock();
-            if markers.names_by_party.entry(party).or_default().insert(name) {
-                markers.insertion_order.entry(party).or_default().push(name);
+            if markers.marker_names_by_party.entry(party).or_default().insert(name) {
+                markers.marker_names_in_insertion_order.entry(party).or_default().push(name);
             }
             markers.last_added_at = Instant::now();
         }

@@ -22,13 +22,13 @@ pub(crate) struct ArchivedProof {
     pub(crate) proof: TransactionProof,
     /// The signed statements of the signing policies that authorised the transaction. An empty list is not serialised,
     /// so that the stored format is unchanged for parties without a policy.
-    pub(crate) statements: Vec<SignedPolicyStatement>,
+    pub(crate) policy_statements: Vec<SignedPolicyStatement>,
 }
 
 impl BorshSerialize for ArchivedProof {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         self.proof.serialize(writer)?;
-        if self.statements.is_empty() { Ok(()) } else { self.statements.serialize(writer) }
+        if self.policy_statements.is_empty() { Ok(()) } else { self.policy_statements.serialize(writer) }
     }
 }
 
@@ -36,7 +36,7 @@ impl BorshDeserialize for ArchivedProof {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (proof, mut rest) = (TransactionProof::deserialize_reader(reader)?, Vec::new());
         reader.read_to_end(&mut rest)?;
-        Ok(Self { proof, statements: if rest.is_empty() { Vec::new() } else { borsh::from_slice(&rest)? } })
+        Ok(Self { proof, policy_statements: if rest.is_empty() { Vec::new() } else { borsh::from_slice(&rest)? } })
     }
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn is_disputed(ArchivedProof { proof, .. }: &ArchivedProof) -> bool {
 
 impl Journal {
     pub(crate) async fn proof_at(&self, sequence: Sequence) -> Result<Option<ArchivedProof>, Problem> {
-        self.run(move |tables| tables.proof_at(sequence)).await
+        self.run_database_job(move |tables| tables.proof_at(sequence)).await
     }
 
     /// Returns up to `limit` transactions whose receipts or attestations, depending on `stage`, have yet to be fetched.
@@ -87,7 +87,7 @@ impl Journal {
         skip_to: Option<Sequence>,
         limit: usize,
     ) -> Result<Vec<PendingProof>, Problem> {
-        self.run(move |tables| tables.pending_proofs(stage, skip_to, limit)).await
+        self.run_database_job(move |tables| tables.pending_proofs(stage, skip_to, limit)).await
     }
 
     /// Stores proofs, and saves `next` as the log position at which fetching resumes for `stage` (receipts or
@@ -113,7 +113,7 @@ impl Journal {
             tables.execute(&query, [to_sql_integer(first_event_position(next))])?;
             transaction.commit()
         };
-        self.run(write).await
+        self.run_database_job(write).await
     }
 }
 

@@ -77,7 +77,7 @@ pub struct AmountFilter {
     number: DecimalAmount,
     asset: Option<AssetType>,
     /// The significant digits, without the decimal point and without leading or trailing zeros.
-    digits: String,
+    significant_digits: String,
 }
 
 impl AmountFilter {
@@ -94,17 +94,23 @@ impl AmountFilter {
         let (number, asset) = match text.contains(char::is_alphabetic) {
             true => names
                 .split_amount(field, text)
-                .and_then(|(number, asset)| Ok((number, Some(names.asset(field, asset)?))))?,
+                .and_then(|(number, asset)| Ok((number, Some(names.resolve_asset(field, asset)?))))?,
             false => (text, default_asset),
         };
         let digits: String = number.chars().filter(char::is_ascii_digit).collect();
-        Ok(Self { number: parse_field(field, number)?, asset, digits: digits.trim_matches('0').to_owned() })
+        Ok(
+            Self {
+                number: parse_field(field, number)?,
+                asset,
+                significant_digits: digits.trim_matches('0').to_owned(),
+            },
+        )
     }
 
     /// Whether a leg's asset and significant digits match, ignoring the position of the decimal point.
     pub(crate) fn may_match(&self, leg: &Leg) -> bool {
         self.asset.is_none_or(|asset| asset == leg.asset)
-            && leg.quantity.to_string().trim_end_matches('0') == self.digits
+            && leg.quantity.to_string().trim_end_matches('0') == self.significant_digits
     }
 
     pub(crate) fn matches_exactly(&self, leg: &Leg, decimals: u8) -> bool {
@@ -118,11 +124,11 @@ pub struct JournalSearch {
     /// The conditions that the results must satisfy.
     pub filter: SettlementFilter,
     /// The position at which the previous page ended.
-    pub after_position: Option<u64>,
+    pub after_event_position: Option<u64>,
     /// Whether to return results in descending order of position.
     pub newest_first: bool,
     /// Whether to return every event of each settlement, instead of only its last event.
-    pub include_all_events: bool,
+    pub include_superseded_events: bool,
     /// The maximum number of records to return.
     pub limit: usize,
 }
@@ -159,12 +165,22 @@ impl SettlementFilter {
 
 impl JournalTables<'_> {
     pub(super) fn search(&self, search: &JournalSearch) -> Result<JournalPage> {
-        let JournalSearch { filter, after_position: after, newest_first, include_all_events: all_events, .. } = search;
+        let JournalSearch {
+            filter,
+            after_event_position: after,
+            newest_first,
+            include_superseded_events: all_events,
+            ..
+        } = search;
         filter.reference.iter().try_for_each(|reference| self.attach_reference_for_all_parties(reference))?;
         // Convert the time range to a range of positions, in which both `low` and `high` are exclusive.
-        let mut low =
-            filter.start_time.map(|since| self.first_position_since(since)).transpose()?.map_or(-1, |first| first - 1);
-        let mut high = filter.end_time.map(|until| self.first_position_since(until)).transpose()?.unwrap_or(i64::MAX);
+        let mut low = filter
+            .start_time
+            .map(|since| self.first_event_position_since(since))
+            .transpose()?
+            .map_or(-1, |first| first - 1);
+        let mut high =
+            filter.end_time.map(|until| self.first_event_position_since(until)).transpose()?.unwrap_or(i64::MAX);
         match after.map(to_sql_integer) {
             Some(after) if *newest_first => high = high.min(after),
             Some(after) => low = low.max(after),
@@ -201,7 +217,7 @@ impl JournalTables<'_> {
                 break;
             }
             let record = record?;
-            page.last_scanned_position = Some(record.position);
+            page.last_scanned_position = Some(record.journal_position);
             page.records.extend(Some(record).filter(|record| filter.matches(record)));
         }
         Ok(page)
@@ -230,9 +246,9 @@ impl JournalTables<'_> {
     }
 
     /// The position of the first event at this time or later. Times never run backwards.
-    fn first_position_since(&self, time: LogTime) -> Result<i64> {
+    fn first_event_position_since(&self, time: LogTime) -> Result<i64> {
         let query = "SELECT record FROM events WHERE time >= ? ORDER BY time, position LIMIT 1";
         let first_record: Option<SettlementRecord> = self.query_one(query, [to_sql_integer(time.unix_millis())])?;
-        Ok(first_record.map_or(i64::MAX, |record| to_sql_integer(record.position)))
+        Ok(first_record.map_or(i64::MAX, |record| to_sql_integer(record.journal_position)))
     }
 }

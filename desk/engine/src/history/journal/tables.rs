@@ -148,19 +148,19 @@ impl JournalTables<'_> {
 
     fn add_event(&self, event: &SettlementEvent, head: &Head) -> Result<()> {
         let previous = event.terms.map(|terms| self.find_by_terms(&terms)).transpose()?.flatten();
-        if previous.as_ref().is_some_and(|newest| newest.position >= SettlementRecord::event_position(event)) {
+        if previous.as_ref().is_some_and(|newest| newest.journal_position >= SettlementRecord::event_position(event)) {
             return Ok(());
         }
         // Start a new settlement if these terms have already settled, because terms can settle again once the ledger
         // has pruned them.
         let previous = previous.filter(|it| it.status() != SettlementStatus::Settled || event.references.is_empty());
-        let superseded_position = previous.as_ref().map(|previous| previous.position);
-        let Some(record) = SettlementRecord::after_event(previous, event, head.into()) else { return Ok(()) };
+        let superseded_position = previous.as_ref().map(|previous| previous.journal_position);
+        let Some(record) = SettlementRecord::apply_event(previous, event, head.into()) else { return Ok(()) };
         if let Some(superseded_position) = superseded_position {
             self.execute("UPDATE events SET status = NULL WHERE position = ?", [to_sql_integer(superseded_position)])?;
         }
-        let (position, time) = (to_sql_integer(record.position), to_sql_integer(record.time.unix_millis()));
-        let terms = record.terms.as_ref().map(TermsId::as_bytes);
+        let (position, time) = (to_sql_integer(record.journal_position), to_sql_integer(record.time.unix_millis()));
+        let terms = record.terms_id.as_ref().map(TermsId::as_bytes);
         let row = params![position, terms, record.status().name(), time, canonical_bytes(&record)];
         self.execute("INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?, ?)", row)?;
         for (party, reference) in &event.references {
@@ -175,19 +175,23 @@ impl JournalTables<'_> {
         let Some((seller, seller_reference)) = OfferReference::seller_reference_of(record) else { return Ok(()) };
         match record.status() {
             SettlementStatus::Open => {
-                let row = params![seller_reference.as_str(), seller.as_bytes(), to_sql_integer(record.position)];
+                let row =
+                    params![seller_reference.as_str(), seller.as_bytes(), to_sql_integer(record.journal_position)];
                 self.execute("INSERT OR IGNORE INTO given VALUES (?, ?, ?)", row)
             }
             SettlementStatus::Settled => {
-                self.index_reference(&seller, &seller_reference, to_sql_integer(record.position))
+                self.index_reference(&seller, &seller_reference, to_sql_integer(record.journal_position))
             }
             SettlementStatus::Unknown => Ok(()),
             SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired => {
                 let delete_alias = "DELETE FROM given WHERE reference = ? AND party = ?
                              AND position IN (SELECT position FROM events WHERE terms = ?)";
-                let is_ledger_reference = record.event_with_reference(&seller, &seller_reference).is_some();
-                let row =
-                    params![seller_reference.as_str(), seller.as_bytes(), record.terms.as_ref().map(TermsId::as_bytes)];
+                let is_ledger_reference = record.event_kind_for_reference(&seller, &seller_reference).is_some();
+                let row = params![
+                    seller_reference.as_str(),
+                    seller.as_bytes(),
+                    record.terms_id.as_ref().map(TermsId::as_bytes)
+                ];
                 if is_ledger_reference { Ok(()) } else { self.execute(delete_alias, row) }
             }
         }
@@ -224,7 +228,7 @@ impl JournalTables<'_> {
 
     /// Returns the latest record of the settlement that `record` belongs to.
     fn latest_record(&self, record: SettlementRecord) -> Result<SettlementRecord> {
-        let open_terms = record.terms.filter(|_| record.status() != SettlementStatus::Settled);
+        let open_terms = record.terms_id.filter(|_| record.status() != SettlementStatus::Settled);
         Ok(open_terms.map(|terms| self.find_by_terms(&terms)).transpose()?.flatten().unwrap_or(record))
     }
 

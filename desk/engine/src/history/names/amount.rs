@@ -7,7 +7,10 @@ use client::{AddressBook, DecimalAmount};
 const ASSET_BYTES_MAX: usize = 256;
 
 /// Splits an amount into its number and its asset, which may come in either order: `5 USD@Bank 24` or `USD@Bank 24 5`.
-pub(super) fn split<'a>(book: &AddressBook, text: &'a str) -> Result<(&'a str, &'a str), &'static str> {
+pub(super) fn split_number_and_asset<'a>(
+    book: &AddressBook,
+    text: &'a str,
+) -> Result<(&'a str, &'a str), &'static str> {
     let syntax = "write a number, a space and an asset, such as 1000.50 USD";
     let (text, is_space) = (text.trim(), char::is_whitespace);
     let head = text.split_once('@').map_or(text, |(head, _)| head.trim_end());
@@ -61,7 +64,7 @@ mod tests {
             ("USD@Bank 24", Some(("24", "USD@Bank"))),
             ("5USD", None),
         ] {
-            let parts = split(&book, text).ok().map(|(number, asset)| (number.trim(), asset.trim()));
+            let parts = split_number_and_asset(&book, text).ok().map(|(number, asset)| (number.trim(), asset.trim()));
             assert_eq!(parts, expected, "{text}");
         }
     }

@@ -14,8 +14,8 @@ const FILE_HEADER: &str =
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct NameBindings {
     /// The bindings, keyed by [`AddressBook::name_key`].
-    names: BTreeMap<String, NameBinding>,
-    pub(super) issuers: BTreeMap<Symbol, Party>,
+    bindings_by_name: BTreeMap<String, NameBinding>,
+    pub(super) issuers_by_symbol: BTreeMap<Symbol, Party>,
     /// The parties whose keys went missing before the desk started recording party names. Their names are therefore
     /// unknown.
     pub(super) unnamed_keyless_parties: BTreeSet<Party>,
@@ -26,7 +26,7 @@ pub(super) struct NameBinding {
     pub(super) name: String,
     pub(super) party: Party,
     /// Whether the name belongs to one of the desk's keys.
-    pub(super) is_own: bool,
+    pub(super) is_own_party: bool,
 }
 
 impl NameBindings {
@@ -34,18 +34,18 @@ impl NameBindings {
         let key = AddressBook::name_key(name).ok()?;
         let other_bic = || {
             let alternative_key = key.strip_suffix("xxx").map_or_else(|| format!("{key}xxx"), str::to_owned);
-            self.names.get(&alternative_key).filter(|binding| AddressBook::is_same_name(&binding.name, name))
+            self.bindings_by_name.get(&alternative_key).filter(|binding| AddressBook::is_same_name(&binding.name, name))
         };
-        self.names.get(&key).or_else(other_bic)
+        self.bindings_by_name.get(&key).or_else(other_bic)
     }
 
     pub(super) fn own_bindings(&self) -> impl Iterator<Item = &NameBinding> {
-        self.names.values().filter(|binding| binding.is_own)
+        self.bindings_by_name.values().filter(|binding| binding.is_own_party)
     }
 
     pub(super) fn insert(&mut self, binding: NameBinding) {
         if let Ok(key) = AddressBook::name_key(&binding.name) {
-            self.names.insert(key, binding);
+            self.bindings_by_name.insert(key, binding);
         }
     }
 
@@ -53,9 +53,13 @@ impl NameBindings {
         let mut words = line.splitn(3, ' ');
         match (words.next()?, words.next()?.parse().ok()?, words.next()) {
             (kind @ ("key" | "name"), party, Some(name)) => {
-                self.insert(NameBinding { name: AddressBook::valid_name(name).ok()?, party, is_own: kind == "key" });
+                self.insert(NameBinding {
+                    name: AddressBook::valid_name(name).ok()?,
+                    party,
+                    is_own_party: kind == "key",
+                });
             }
-            ("issuer", party, Some(symbol)) => _ = self.issuers.insert(symbol.parse().ok()?, party),
+            ("issuer", party, Some(symbol)) => _ = self.issuers_by_symbol.insert(symbol.parse().ok()?, party),
             ("lost", party, None) => _ = self.unnamed_keyless_parties.insert(party),
             _ => return None,
         }
@@ -82,10 +86,12 @@ impl FromStr for NameBindings {
 impl fmt::Display for NameBindings {
     fn fmt(&self, file: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(file, "{FILE_HEADER}")?;
-        for NameBinding { name, party, is_own } in self.names.values() {
+        for NameBinding { name, party, is_own_party: is_own } in self.bindings_by_name.values() {
             writeln!(file, "{} {} {name}", if *is_own { "key" } else { "name" }, party.address())?;
         }
-        self.issuers.iter().try_for_each(|(symbol, issuer)| writeln!(file, "issuer {} {symbol}", issuer.address()))?;
+        self.issuers_by_symbol
+            .iter()
+            .try_for_each(|(symbol, issuer)| writeln!(file, "issuer {} {symbol}", issuer.address()))?;
         self.unnamed_keyless_parties.iter().try_for_each(|party| writeln!(file, "lost {}", party.address()))
     }
 }

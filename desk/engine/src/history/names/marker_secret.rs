@@ -46,7 +46,7 @@ impl NameRegistry {
                     `marker_secret` from another party file of this party. If no copy exists, run `seriatim desk \
                     new-marker-secret`";
                 self.client
-                    .marker_secret(
+                    .derive_stop_marker_secret(
                         &*keys
                             .founding_key
                             .clone()

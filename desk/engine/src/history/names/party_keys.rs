@@ -34,7 +34,7 @@ pub(super) struct KeyState {
     pub(super) opened_keys_by_source: BTreeMap<String, Arc<dyn KeySigner>>,
     /// The cached result of checking whether the party's last signing policy change was rolled back on the ledger, as
     /// `((change hash, ledger's policy revision), was rolled back)`.
-    pub(super) rollback_check: Option<((Hash, u64), bool)>,
+    pub(super) cached_policy_rollback_verdict: Option<((Hash, u64), bool)>,
     /// The errors from the party file's keys that could not be opened.
     key_open_faults: Vec<String>,
     /// The errors from the party file's HSM keys that could not be opened.
@@ -43,7 +43,7 @@ pub(super) struct KeyState {
     policy_at_load: Option<PolicyId>,
     /// Why the desk cannot act for the party, with the remedy.
     pub(super) blocked_reason: Option<String>,
-    pub(super) access: ReadAccess,
+    pub(super) read_access: ReadAccess,
 }
 
 /// Whether the desk can read a party's events into the journal. On a private ledger, reading requires one of the
@@ -67,13 +67,13 @@ impl PartyKeys {
             signer: founding_key.clone().unwrap_or_else(|| Arc::new(PolicySigner::new(client, party, Vec::new()))),
             last_checked_policy: None,
             file: None,
-            rollback_check: None,
+            cached_policy_rollback_verdict: None,
             opened_keys_by_source: BTreeMap::new(),
             key_open_faults: Vec::new(),
             hsm_open_faults: Vec::new(),
             policy_at_load: None,
             blocked_reason: None,
-            access: ReadAccess::Available,
+            read_access: ReadAccess::Available,
         };
         Arc::new(Self {
             party,
@@ -107,7 +107,7 @@ impl PartyKeys {
         let (mut keys, mut faults, mut hsm_open_faults) = (BTreeMap::new(), Vec::new(), Vec::new());
         for source in &file.keys {
             let (public, is_unneeded) =
-                (file.public_key_of(source), |key| file.is_administrative(source, &key, policy));
+                (file.public_key_of(source), |key| file.is_admin_or_recovery_key(source, &key, policy));
             if public.is_some_and(is_unneeded) {
                 continue;
             }
@@ -147,7 +147,7 @@ impl PartyKeys {
         let (current, mut keys) = (client.known_policy(&self.party), self.key_signers());
         keys.retain(|key| current.as_ref().is_none_or(|state| state.policy.may_read(&key.public_key())));
         let open_errors = self.state().hsm_open_faults.clone();
-        keys.iter().filter_map(|key| key.known_fault()).chain(open_errors).collect()
+        keys.iter().filter_map(|key| key.unavailable_reason()).chain(open_errors).collect()
     }
 
     /// Reloads the keys if the client has seen a newer signing policy, and returns whether they were reloaded. The

@@ -9,7 +9,7 @@ use proto::Problem;
 use proto::privacy::CredentialRefusal;
 
 use super::NameRegistry;
-use crate::base::error::{DeskFault, disk_failed};
+use crate::base::error::{DeskFault, report_storage_failure};
 
 impl NameRegistry {
     /// Registers the desk's signers and stored read credentials with the client.
@@ -51,7 +51,7 @@ impl NameRegistry {
         }
         let _state = self.lock();
         let mut saved_credentials =
-            self.stored_credentials().map_err(|fault| disk_failed("read credential file", fault))?;
+            self.stored_credentials().map_err(|fault| report_storage_failure("read credential file", fault))?;
         saved_credentials.retain(|existing| existing.content.check(cluster, incarnation, now).is_ok());
         let party_credentials =
             saved_credentials.extract_if(.., |existing| existing.content.party == party).chain([credential]);
@@ -61,7 +61,7 @@ impl NameRegistry {
             saved_credentials.iter().chain([&longest]).map(|credential| credential.to_string() + "\n").collect();
         self.disk
             .write_text(&self.credentials_file, &lines)
-            .map_err(|fault| disk_failed("read credential file", fault))?;
+            .map_err(|fault| report_storage_failure("read credential file", fault))?;
         let was_readable = self.client.can_read_for(&party);
         self.client.add_read_credential(longest).map_err(|fault| invalid(&fault))?;
         // Wake the follower, which has skipped the party while it was unreadable.

@@ -133,7 +133,7 @@ impl NameSources<'_> {
                     .find(|(_, party)| **party == binding.party)
                     .map_or("", |(name, _)| name);
                 changes.push(name_warning(&binding.name, format!("its key is now called {}", quoted_text(new_name))));
-                bindings.insert(NameBinding { is_own: false, ..binding.clone() });
+                bindings.insert(NameBinding { is_own_party: false, ..binding.clone() });
             }
         }
         for (name, party) in book.parties() {
@@ -141,14 +141,16 @@ impl NameSources<'_> {
             if let Some(old) = binding.map(|binding| binding.party).filter(|old| *old != party) {
                 changes.push(name_warning(name, rebinding_message("party", old, party)));
             }
-            let was_own = binding.is_some_and(|binding| binding.is_own && binding.party == party)
+            let was_own = binding.is_some_and(|binding| binding.is_own_party && binding.party == party)
                 || previous.unnamed_keyless_parties.contains(&party);
             let is_missing = was_own && !parties_with_keys.contains(&party) && !self.external_parties.contains(&party);
             let is_own = is_missing || with_key.contains(&(name, party));
-            bindings.insert(NameBinding { name: name.to_owned(), party, is_own });
+            bindings.insert(NameBinding { name: name.to_owned(), party, is_own_party: is_own });
         }
         for asset in book.assets() {
-            if let Some(old) = bindings.issuers.insert(asset.symbol, asset.issuer).filter(|old| *old != asset.issuer) {
+            if let Some(old) =
+                bindings.issuers_by_symbol.insert(asset.symbol, asset.issuer).filter(|old| *old != asset.issuer)
+            {
                 let text = format!("{}: {}", asset.symbol, rebinding_message("issuer", old, asset.issuer));
                 changes.push(NameWarning { subject: WarningSubject::Symbol(asset.symbol), text });
             }

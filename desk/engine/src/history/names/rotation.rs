@@ -60,7 +60,7 @@ impl NameRegistry {
             for status in &*statuses {
                 if let Some(keys) = self.keys_of(&status.party) {
                     let is_rolled_back = self.is_policy_rolled_back(&keys, status).await?;
-                    found.push((status, self.assess_keys(&keys, status, is_rolled_back).await, keys));
+                    found.push((status, self.check_keys_against_policy(&keys, status, is_rolled_back).await, keys));
                 }
             }
             // Check a second time before blocking a party, because a key rotation may have completed between reading
@@ -83,7 +83,9 @@ impl NameRegistry {
     fn reload_party_files(&self) {
         let Some(mut reported) = self.logged_party_file_errors.try_lock() else { return };
         let (mut files, mut faults) = (Vec::new(), Vec::new());
-        for file in self.keys.party_files().map_or_else(|fault| vec![Err(fault)], |all| all.into_values().collect()) {
+        for file in
+            self.key_service.party_files().map_or_else(|fault| vec![Err(fault)], |all| all.into_values().collect())
+        {
             match file {
                 Ok(file) if self.is_own_party(&file.party) => files.push(file),
                 Ok(file) => faults.push(format!("{} is a new party: restart the desk to use it", file.party.address())),
@@ -102,7 +104,7 @@ impl NameRegistry {
         files.sort_by_key(|file| file.changes.len());
         for (party, file) in files.into_iter().map(|file| (file.party, file)).collect::<BTreeMap<_, _>>() {
             if let Some(keys) = self.keys_of(&party) {
-                keys.load(&self.client, &*self.keys, file);
+                keys.load(&self.client, &*self.key_service, file);
             }
         }
     }
@@ -113,19 +115,19 @@ impl NameRegistry {
         let last_change_hash = keys.state().file.as_ref().and_then(|file| Some(file.changes.last()?.change.hash()));
         let Some(last_change_hash) = last_change_hash else { return Ok(false) };
         let cache_key = (last_change_hash, status.revision());
-        let cached_check = keys.state().rollback_check.filter(|(earlier, _)| *earlier == cache_key);
+        let cached_check = keys.state().cached_policy_rollback_verdict.filter(|(earlier, _)| *earlier == cache_key);
         if let Some((_, is_lost)) = cached_check {
             return Ok(is_lost);
         }
         let committed_changes = self.client.policy_changes(&status.party).await?;
         let is_lost = !committed_changes.iter().any(|signed| signed.change.hash() == last_change_hash);
-        keys.state().rollback_check = Some((cache_key, is_lost));
+        keys.state().cached_policy_rollback_verdict = Some((cache_key, is_lost));
         Ok(is_lost)
     }
 
     /// Checks the desk's keys against a party's signing policy. Returns the reason why the desk cannot act for the
     /// party, if any, and whether any of the keys may read the party's data.
-    async fn assess_keys(
+    async fn check_keys_against_policy(
         &self,
         keys: &PartyKeys,
         status: &PolicyStatus,
@@ -142,7 +144,7 @@ impl NameRegistry {
         let usable = keys
             .key_signers()
             .into_iter()
-            .filter(|key| policy.may_read(&key.public_key()) && key.known_fault().is_none());
+            .filter(|key| policy.may_read(&key.public_key()) && key.unavailable_reason().is_none());
         let usable_keys: BTreeSet<_> = usable.map(|key| key.public_key()).collect();
         let (count, threshold) = (policy.spend.keys.intersection(&usable_keys).count(), policy.spend.threshold);
         let blocked_reason = if file.flatten().is_some_and(|ledger| ledger != status.head.cluster) {
@@ -187,16 +189,16 @@ impl NameRegistry {
         if is_revoked {
             // Unregister the revoked signer on every refresh, because a newly opened contention strategy registers it
             // again.
-            self.client.stop_reading_for(party);
+            self.client.remove_read_credentials(party);
         }
         let mut state = keys.state();
         if std::mem::replace(&mut state.last_checked_policy, status.id()) != status.id() && state.file.is_none() {
             // Without a party file, sign with the founding key under the new policy, which may still include that key.
             state.signer = Arc::new(PolicySigner::new(&self.client, *party, state.signer.key_signers()));
         }
-        let has_access_changed = is_lost != (state.access == ReadAccess::Lost);
+        let has_access_changed = is_lost != (state.read_access == ReadAccess::Lost);
         if has_access_changed {
-            state.access = if is_lost { ReadAccess::Lost } else { ReadAccess::Regained };
+            state.read_access = if is_lost { ReadAccess::Lost } else { ReadAccess::Regained };
         }
         let previous_reason = std::mem::replace(&mut state.blocked_reason, blocked_reason.clone());
         drop(state);
@@ -219,7 +221,7 @@ impl NameRegistry {
     pub(crate) fn mark_unfollowed(&self, party: &Party) {
         let is_refused = self.client.known_policy(party).is_some() || self.client.is_known_blocked(party);
         if let Some(keys) = self.keys_of(party).filter(|_| is_refused) {
-            keys.state().access = ReadAccess::Lost;
+            keys.state().read_access = ReadAccess::Lost;
         }
     }
 
@@ -227,8 +229,8 @@ impl NameRegistry {
     pub(crate) fn mark_followed(&self, parties: &BTreeSet<Party>) {
         for keys in parties.iter().filter_map(|party| self.keys_of(party)) {
             let mut state = keys.state();
-            if state.access == ReadAccess::Regained {
-                state.access = ReadAccess::Available;
+            if state.read_access == ReadAccess::Regained {
+                state.read_access = ReadAccess::Available;
                 self.key_change_count.send_modify(|count| *count += 1);
             }
         }
@@ -236,15 +238,15 @@ impl NameRegistry {
 
     /// Whether the journal may be missing events of one of the desk's parties, because its key was revoked or blocked.
     pub(crate) fn has_read_access_lapsed(&self, party: &Party) -> bool {
-        self.keys_of(party).is_some_and(|keys| keys.state().access != ReadAccess::Available)
+        self.keys_of(party).is_some_and(|keys| keys.state().read_access != ReadAccess::Available)
     }
 
     /// Returns the reason why the desk currently cannot act for one of its own parties, with the remedy.
     pub fn blocked_reason(&self, party: &Party) -> Option<String> {
         let keys = self.keys_of(party)?;
         let state = keys.state();
-        let lapse =
-            (state.access != ReadAccess::Available).then_some("the desk is catching up with its events. Try again");
+        let lapse = (state.read_access != ReadAccess::Available)
+            .then_some("the desk is catching up with its events. Try again");
         let reason = state.blocked_reason.as_deref().or(lapse)?;
         Some(format!("the desk cannot act for {}: {reason}", self.address_book().party_text(party)))
     }

@@ -91,7 +91,7 @@ impl Movement {
             counterparty,
             reference: event.reference_of(party),
             counterparty_reference: counterparty.and_then(|other_party| event.reference_of(&other_party)),
-            event_position: Some(event.position),
+            event_position: Some(event.journal_position),
             ..self
         }
     }
@@ -141,7 +141,7 @@ struct TransactionEffect {
 /// The accumulated effects of consecutive batches on a set of parties.
 #[derive(Debug, Default)]
 pub(super) struct BatchEffects {
-    transactions: BTreeMap<Sequence, TransactionEffect>,
+    effects_by_log_position: BTreeMap<Sequence, TransactionEffect>,
     output_count: usize,
 }
 
@@ -166,7 +166,12 @@ impl BatchEffects {
         for output in created.into_values() {
             let transaction = self.transaction_effect_mut(output.place.sequence, time, batch);
             transaction.id = Some(output.origin.transaction);
-            transaction.effects_by_party.entry(output.contract.holder()).or_default().0.add(&output.contract, true);
+            transaction
+                .effects_by_party
+                .entry(output.contract.holder())
+                .or_default()
+                .0
+                .add_output(&output.contract, true);
             self.output_count += 1;
         }
         for consumed_outputs in consumed_outputs {
@@ -174,7 +179,7 @@ impl BatchEffects {
                 &consumed_outputs.output.contract,
                 self.transaction_effect_mut(consumed_outputs.spender, time, batch),
             );
-            transaction.effects_by_party.entry(contract.holder()).or_default().0.add(contract, false);
+            transaction.effects_by_party.entry(contract.holder()).or_default().0.add_output(contract, false);
             self.output_count += 1;
         }
     }
@@ -184,7 +189,7 @@ impl BatchEffects {
     pub(super) fn add_event(&mut self, event: &SettlementRecord, parties: &BTreeSet<Party>) {
         // Ignore the event of a payment without a reference, so that the payment is always classified as a `transfer`,
         // whether or not the node reported an event.
-        let has_terms_or_reference = event.terms.is_some() || !event.references.is_empty();
+        let has_terms_or_reference = event.terms_id.is_some() || !event.references.is_empty();
         for party in event
             .parties()
             .intersection(parties)
@@ -198,20 +203,23 @@ impl BatchEffects {
 
     /// Returns the batches with transactions whose ids are unknown because they only consumed outputs.
     pub(super) fn batches_missing_ids(&self) -> BTreeSet<u64> {
-        self.transactions.values().filter(|effect| effect.id.is_none()).map(|effect| effect.batch).collect()
+        self.effects_by_log_position.values().filter(|effect| effect.id.is_none()).map(|effect| effect.batch).collect()
     }
 
     /// Fills in the missing transaction ids from the transaction records in a ledger update.
     pub(super) fn fill_transaction_ids(&mut self, update: &Update) {
         for record in &update.records {
-            self.transactions.entry(record.sequence).and_modify(|effect| effect.id = Some(record.transaction));
+            self.effects_by_log_position
+                .entry(record.sequence)
+                .and_modify(|effect| effect.id = Some(record.transaction));
         }
     }
 
     /// Converts the effects into postings, in log order. `gaps` are the journal's gaps.
     pub(super) fn into_postings(self, gaps: &[JournalGap]) -> Vec<(Party, Posting)> {
         let mut postings = Vec::new();
-        for (sequence, TransactionEffect { time, batch, id, effects_by_party: parties }) in self.transactions {
+        for (sequence, TransactionEffect { time, batch, id, effects_by_party: parties }) in self.effects_by_log_position
+        {
             for (party, (effect, events)) in parties {
                 let hides_events = |gap: &JournalGap| {
                     !matches!(gap.cause, GapCause::AddedPast | GapCause::UnknownProposal)
@@ -228,7 +236,7 @@ impl BatchEffects {
     }
 
     fn transaction_effect_mut(&mut self, sequence: Sequence, time: LogTime, batch: u64) -> &mut TransactionEffect {
-        self.transactions.entry(sequence).or_insert(TransactionEffect {
+        self.effects_by_log_position.entry(sequence).or_insert(TransactionEffect {
             time,
             batch,
             id: None,
@@ -243,7 +251,8 @@ fn build_movements(
     events: &[SettlementRecord],
     has_all_events: bool,
 ) -> Vec<Movement> {
-    let contents: Vec<_> = events.iter().map(|event| (event.event, event.terms, event.legs.as_slice())).collect();
+    let contents: Vec<_> =
+        events.iter().map(|event| (event.event_kind, event.terms_id, event.legs.as_slice())).collect();
     let describe = |PartyMovement { cause, asset, change, event_and_leg_index: leg, .. }| {
         let kind = match cause {
             MovementCause::Payment => MovementKind::Payment,

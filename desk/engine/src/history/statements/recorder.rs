@@ -19,8 +19,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::movement::BatchEffects;
-use super::store::{Checkpoint, HistoryBoundary, MovementStore, RecordingMode, RecordingProgress};
-use crate::history::follower::{Follower, retained_history_start};
+use super::store::{HistoryBoundary, LedgerHeadCheckpoint, MovementStore, RecordingMode, RecordingProgress};
+use crate::history::follower::{LedgerFollower, retained_history_start};
 use crate::history::holdings::Holdings;
 use crate::history::journal::{HistoryPoint, Journal};
 use crate::history::names::NameRegistry;
@@ -60,7 +60,7 @@ pub(crate) struct RecordingStart {
 #[derive(Debug, Default)]
 pub(super) struct RecorderStatus {
     /// The last batch that is committed to the movement store.
-    pub(super) batch: u64,
+    pub(super) last_committed_batch: u64,
     /// The parties whose movements are recorded up to `batch`, and whose balances are all known.
     pub(super) parties: BTreeSet<Party>,
     /// The error that last interrupted recording. It is cleared when recording makes progress again.
@@ -72,7 +72,7 @@ pub(super) struct MovementRecorder {
     client: Client,
     journal: Arc<Journal>,
     names: Arc<NameRegistry>,
-    follower: Arc<Follower>,
+    follower: Arc<LedgerFollower>,
     holdings: Arc<Holdings>,
     pub(super) store: MovementStore,
     pub(super) status: watch::Sender<RecorderStatus>,
@@ -80,7 +80,7 @@ pub(super) struct MovementRecorder {
     /// without the usual delay.
     awaited_batch: watch::Sender<u64>,
     /// The number of consecutive stream timeouts, for the up-to-date parties and for the parties that are behind.
-    consecutive_timeouts: [AtomicU32; 2],
+    timeout_streaks_by_mode: [AtomicU32; 2],
 }
 
 /// The progress of reading one update stream.
@@ -125,7 +125,7 @@ impl MovementRecorder {
         client: &Client,
         journal: &Arc<Journal>,
         names: &Arc<NameRegistry>,
-        follower: &Arc<Follower>,
+        follower: &Arc<LedgerFollower>,
         holdings: &Arc<Holdings>,
         store: MovementStore,
     ) -> Self {
@@ -138,7 +138,7 @@ impl MovementRecorder {
             store,
             status: watch::Sender::default(),
             awaited_batch: watch::Sender::new(0),
-            consecutive_timeouts: Default::default(),
+            timeout_streaks_by_mode: Default::default(),
         }
     }
 
@@ -147,7 +147,7 @@ impl MovementRecorder {
     pub(super) async fn wait_until_recorded(&self, batch: u64, party: Option<&Party>) {
         self.awaited_batch.send_replace(batch);
         let is_recorded = |recorded: &RecorderStatus| {
-            recorded.batch >= batch && party.is_none_or(|party| recorded.parties.contains(party))
+            recorded.last_committed_batch >= batch && party.is_none_or(|party| recorded.parties.contains(party))
         };
         drop(self.status.subscribe().wait_for(is_recorded).await);
     }
@@ -159,7 +159,7 @@ impl MovementRecorder {
                 Ok(head) => {
                     return RecordingStart { head, parties: self.names.watch_followed_parties().borrow().clone() };
                 }
-                // Retry without logging, because the journal's `Follower` already reports the outage.
+                // Retry without logging, because the journal's `LedgerFollower` already reports the outage.
                 Err(_problem) => sleep(RETRY_PAUSE).await,
             }
         }
@@ -200,11 +200,11 @@ impl MovementRecorder {
             parties_with_unresolved_gap: with_unresolved_gap,
         } = enrol().await?;
         self.status.send_modify(|recorded| {
-            (recorded.batch, recorded.parties) = (next.batch - 1, &up_to_date - &with_unresolved_gap);
+            (recorded.last_committed_batch, recorded.parties) = (next.batch - 1, &up_to_date - &with_unresolved_gap);
         });
         let backfill = async {
             for party in with_unresolved_gap {
-                self.compute_gap_change(party).await?;
+                self.record_balance_change_over_gap(party).await?;
             }
             let Some((from, parties)) = behind else { return std::future::pending().await };
             self.catch_up(StreamProgress::new(RecordingMode::Backfill, parties.clone(), incarnation, from), next)
@@ -214,10 +214,10 @@ impl MovementRecorder {
         let parties_changed = async { drop(streamed_parties.wait_for(|parties| *parties != followed_parties).await) };
         let caught_up = tokio::select! {
             // Check for a change of parties first, so that no commit omits a newly followed party. The journal's
-            // `Follower` announces a new party before it advances past any batch of that party.
+            // `LedgerFollower` announces a new party before it advances past any batch of that party.
             biased;
             () = parties_changed => return Ok(()),
-            ended = Box::pin(self.follow(StreamProgress::new(RecordingMode::UpToDate, up_to_date, incarnation, next))) => return ended,
+            ended = Box::pin(self.follow_ledger_updates(StreamProgress::new(RecordingMode::UpToDate, up_to_date, incarnation, next))) => return ended,
             caught_up = Box::pin(backfill) => caught_up?,
         };
         // Pause recording for the up-to-date parties, and let the backfilled parties catch up on the batches that
@@ -256,20 +256,25 @@ impl MovementRecorder {
 
     async fn ledger_has_checkpoint(
         &self,
-        (head, checkpoint_incarnation): Checkpoint,
+        (head, checkpoint_incarnation): LedgerHeadCheckpoint,
         incarnation: u64,
         newest: &Head,
     ) -> Result<bool, Problem> {
         match self.follower.ledger_contains_head(head, checkpoint_incarnation == incarnation, newest).await? {
             Some(has_head) => Ok(has_head),
             None => {
-                self.journal.shares_history(checkpoint_incarnation, HistoryPoint::after_head(&head).position()).await
+                self.journal
+                    .shares_history_with_incarnation(
+                        checkpoint_incarnation,
+                        HistoryPoint::after_head(&head).next_event_position_min(),
+                    )
+                    .await
             }
         }
     }
 
     /// Follows the ledger's update stream, and records the movements of each new batch.
-    async fn follow(&self, mut progress: StreamProgress) -> Result<(), Problem> {
+    async fn follow_ledger_updates(&self, mut progress: StreamProgress) -> Result<(), Problem> {
         let Some(mut updates) = self.open_stream(&mut progress, None).await? else { return Ok(()) };
         let (mut awaited_batch, mut committed_at, mut last_update_at) =
             (self.awaited_batch.subscribe(), Instant::now(), Instant::now());
@@ -283,7 +288,9 @@ impl MovementRecorder {
             let is_needed = unstored.contains(&*awaited_batch.borrow_and_update());
             if is_needed || outputs >= COMMIT_OUTPUTS_MAX || (!unstored.is_empty() && Instant::now() >= commit_due_at) {
                 self.commit(&mut progress).await?;
-                self.status.send_modify(|recorded| (recorded.batch, recorded.last_error) = (unstored.end - 1, None));
+                self.status.send_modify(|recorded| {
+                    (recorded.last_committed_batch, recorded.last_error) = (unstored.end - 1, None)
+                });
                 (committed_at, last_update_at) = (Instant::now(), Instant::now());
                 continue;
             }
@@ -292,7 +299,7 @@ impl MovementRecorder {
                 biased;
                 update = updates.next() => {
                     progress.apply(&update.unwrap_or_else(|| Err(stream_ended_error()))?)?;
-                    self.consecutive_timeouts(progress.mode).store(0, Ordering::Relaxed);
+                    self.timeout_streak(progress.mode).store(0, Ordering::Relaxed);
                     (last_update_at, is_behind) = (Instant::now(), false);
                 }
                 _changed = awaited_batch.changed() => {}
@@ -321,7 +328,7 @@ impl MovementRecorder {
             let update = stream_item
                 .map_err(|_elapsed| self.record_timeout(progress.mode))?
                 .ok_or_else(stream_ended_error)??;
-            self.consecutive_timeouts(progress.mode).store(0, Ordering::Relaxed);
+            self.timeout_streak(progress.mode).store(0, Ordering::Relaxed);
             match update.head.batch < end.batch {
                 true => progress.apply(&update)?,
                 false => progress.read_until = end,
@@ -382,13 +389,18 @@ impl MovementRecorder {
         timeout(JOURNAL_TIMEOUT, self.follower.wait_for_batch(progress.read_until.batch - 1))
             .await
             .map_err(timeout_error)?;
-        let (mut effects, mut first) =
-            (std::mem::take(&mut progress.uncommitted_effects), progress.committed_until.position());
+        let (mut effects, mut first) = (
+            std::mem::take(&mut progress.uncommitted_effects),
+            progress.committed_until.next_event_position_min(),
+        );
         loop {
-            let events = self.journal.events_in_range(first..progress.read_until.position(), EVENTS_PER_READ).await?;
+            let events = self
+                .journal
+                .events_in_range(first..progress.read_until.next_event_position_min(), EVENTS_PER_READ)
+                .await?;
             events.iter().for_each(|event| effects.add_event(event, &progress.parties));
             let Some(last) = events.last().filter(|_| events.len() == EVENTS_PER_READ) else { break };
-            first = last.position + 1;
+            first = last.journal_position + 1;
         }
         match self.fetch_transaction_ids(progress, &mut effects).await {
             Err(problem) if problem.kind != ProblemKind::PositionUnavailable => return Err(problem),
@@ -427,7 +439,7 @@ impl MovementRecorder {
 
     /// Computes a party's net balance change over its last gap of pruned history, as the difference between its
     /// holdings on the ledger and its recorded balances.
-    async fn compute_gap_change(&self, party: Party) -> Result<(), Problem> {
+    async fn record_balance_change_over_gap(&self, party: Party) -> Result<(), Problem> {
         let ((sums, head), mut held) = (self.holdings.balances_with_head(&party).await?, AssetBalances::new());
         for (asset, sum) in sums {
             add_to_balance(&mut held, asset, AssetBalance { free: sum.free.into(), locked: sum.locked.into() });
@@ -440,20 +452,19 @@ impl MovementRecorder {
         Ok(())
     }
 
-    const fn consecutive_timeouts(&self, mode: RecordingMode) -> &AtomicU32 {
+    const fn timeout_streak(&self, mode: RecordingMode) -> &AtomicU32 {
         match mode {
-            RecordingMode::UpToDate => &self.consecutive_timeouts[0],
-            RecordingMode::Backfill => &self.consecutive_timeouts[1],
+            RecordingMode::UpToDate => &self.timeout_streaks_by_mode[0],
+            RecordingMode::Backfill => &self.timeout_streaks_by_mode[1],
         }
     }
 
     fn idle_timeout(&self, mode: RecordingMode) -> Duration {
-        IDLE_TIMEOUT_MIN
-            * (1 << self.consecutive_timeouts(mode).load(Ordering::Relaxed).min(IDLE_TIMEOUT_DOUBLINGS_MAX))
+        IDLE_TIMEOUT_MIN * (1 << self.timeout_streak(mode).load(Ordering::Relaxed).min(IDLE_TIMEOUT_DOUBLINGS_MAX))
     }
 
     fn record_timeout(&self, mode: RecordingMode) -> Problem {
-        self.consecutive_timeouts(mode).fetch_add(1, Ordering::Relaxed);
+        self.timeout_streak(mode).fetch_add(1, Ordering::Relaxed);
         Problem::new(ProblemKind::StaleRead, "the node is not sending updates")
     }
 }

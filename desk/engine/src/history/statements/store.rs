@@ -13,7 +13,7 @@ use rusqlite::{Connection, OptionalExtension, Params, Result, params};
 
 use super::movement::Posting;
 use crate::base::disk::DeskDisk;
-use crate::base::error::{DeskFault, disk_failed};
+use crate::base::error::{DeskFault, report_storage_failure};
 use crate::base::sqlite::{Database, Schema, decode_first_column, in_transaction, is_locked, rename, to_sql_integer};
 use crate::history::journal::HistoryPoint;
 use crate::model::record::format_rfc3339;
@@ -52,7 +52,7 @@ const CORRUPTION_ADVICE: &str = "If the file is corrupt, restore it from a backu
 
 /// A ledger head up to which history was read, and the hash of the cluster's incarnation at that time. The recorder
 /// uses checkpoints to detect a rollback of the ledger.
-pub(super) type Checkpoint = (Head, u64);
+pub(super) type LedgerHeadCheckpoint = (Head, u64);
 
 /// A point in the ledger's history, as a log time and a log position. Log time never decreases, so sorting by either
 /// field gives the same order.
@@ -149,12 +149,14 @@ impl MovementStore {
         job: impl FnOnce(&MovementTables<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
         let result = self.database.run(|connection| in_transaction(connection, |it| job(&MovementTables(it))));
-        result.await.map_err(|error| disk_failed(FILE_NAME, error))?.map_err(|fault| match is_locked(&fault) {
-            true => Problem::new(
-                ProblemKind::Overloaded,
-                format!("another process has locked the desk's {FILE_NAME}: release that lock"),
-            ),
-            false => disk_failed(FILE_NAME, format!("{fault}. {CORRUPTION_ADVICE}")),
+        result.await.map_err(|error| report_storage_failure(FILE_NAME, error))?.map_err(|fault| {
+            match is_locked(&fault) {
+                true => Problem::new(
+                    ProblemKind::Overloaded,
+                    format!("another process has locked the desk's {FILE_NAME}: release that lock"),
+                ),
+                false => report_storage_failure(FILE_NAME, format!("{fault}. {CORRUPTION_ADVICE}")),
+            }
         })
     }
 }
@@ -220,7 +222,7 @@ impl MovementTables<'_> {
     }
 
     /// Returns the newest checkpoint before `batch`, if any.
-    pub(super) fn checkpoint_before(&self, batch: u64) -> Result<Option<Checkpoint>> {
+    pub(super) fn checkpoint_before(&self, batch: u64) -> Result<Option<LedgerHeadCheckpoint>> {
         self.query_one(
             "SELECT checkpoint FROM heads WHERE batch < ? ORDER BY batch DESC LIMIT 1",
             [to_sql_integer(batch)],
@@ -259,7 +261,7 @@ impl MovementTables<'_> {
 impl MovementTables<'_> {
     /// Initialises a new store to start after the checkpoint's head. Parties with earlier history are backfilled
     /// separately.
-    pub(super) fn initialise(&self, checkpoint: &Checkpoint) -> Result<()> {
+    pub(super) fn initialise(&self, checkpoint: &LedgerHeadCheckpoint) -> Result<()> {
         if self.resume_point()?.is_some() {
             return Ok(());
         }
@@ -339,7 +341,7 @@ impl MovementTables<'_> {
         }
     }
 
-    pub(super) fn add_checkpoint(&self, checkpoint: &Checkpoint, is_idle: bool) -> Result<()> {
+    pub(super) fn add_checkpoint(&self, checkpoint: &LedgerHeadCheckpoint, is_idle: bool) -> Result<()> {
         let (head, _) = checkpoint;
         let (batch, period) = (
             to_sql_integer(head.batch),

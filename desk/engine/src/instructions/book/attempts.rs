@@ -37,9 +37,9 @@ pub(in crate::instructions) enum AttemptOperation {
 
 /// A settlement attempt. Its instructions are reserved until [`InstructionBook::end_attempt`].
 #[derive(Debug)]
-pub(in crate::instructions) struct Attempt {
+pub(in crate::instructions) struct SettlementAttempt {
     /// Copies of the instructions from when the attempt started.
-    pub(in crate::instructions) entries: Vec<QueuedInstruction>,
+    pub(in crate::instructions) instructions: Vec<QueuedInstruction>,
     /// The funds that are reserved for the attempt.
     reserved_funds: Vec<FundingNeed>,
 }
@@ -47,7 +47,7 @@ pub(in crate::instructions) struct Attempt {
 impl InstructionBook {
     pub(in crate::instructions) fn has_work(&self) -> bool {
         self.attempts_in_flight < ATTEMPTS_IN_FLIGHT_MAX
-            && (self.queues.has_changed() || !self.pending_withdrawals.is_empty())
+            && (self.queues.has_changed() || !self.instructions_awaiting_offer_withdrawal.is_empty())
     }
 
     /// Whether work is in progress that may soon fund an unfunded instruction.
@@ -56,23 +56,27 @@ impl InstructionBook {
     }
 
     /// Starts the pending offer withdrawals, and a settlement attempt for each instruction that is ready and funded.
-    pub(in crate::instructions) fn begin_due_attempts(&mut self) -> Vec<(Attempt, AttemptOperation)> {
+    pub(in crate::instructions) fn begin_due_attempts(&mut self) -> Vec<(SettlementAttempt, AttemptOperation)> {
         let mut started = Vec::new();
         while self.attempts_in_flight < ATTEMPTS_IN_FLIGHT_MAX
-            && let Some(number) = self.pending_withdrawals.pop_first()
+            && let Some(number) = self.instructions_awaiting_offer_withdrawal.pop_first()
         {
             let Some(open) = self.open_instructions.get(&number) else { continue };
-            let offer = (open.entry.party(), open.open_offers().next().unwrap_or_else(|| open.entry.terms().id()));
+            let offer =
+                (open.instruction.party(), open.open_offers().next().unwrap_or_else(|| open.instruction.terms().id()));
             started.push((
                 self.begin_attempt(&[number], Vec::new(), AttemptKind::OfferWithdrawal),
                 AttemptOperation::WithdrawOffer(offer),
             ));
         }
         let plan = self.queues.plan_attempts(ATTEMPTS_IN_FLIGHT_MAX.saturating_sub(self.attempts_in_flight));
-        self.stale_entries.extend(plan.unfunded_settlements.iter().map(|(_, number)| number));
+        self.stale_instruction_numbers.extend(plan.unfunded_settlements.iter().map(|(_, number)| number));
         for ((_, number), needs) in plan.funded_settlements {
             let work = self.next_operation(number).expect("only what can be tried is in the queues");
-            started.push((self.begin_attempt(&self.settlement_group(number), needs, AttemptKind::Gross), work));
+            started.push((
+                self.begin_attempt(&self.instructions_settling_together(number), needs, AttemptKind::Gross),
+                work,
+            ));
         }
         started
     }
@@ -83,7 +87,7 @@ impl InstructionBook {
         numbers: &[u64],
         needs: Vec<FundingNeed>,
         kind: AttemptKind,
-    ) -> Attempt {
+    ) -> SettlementAttempt {
         let mut entries = Vec::new();
         for number in numbers {
             let is_allowed = |open| kind == AttemptKind::OfferWithdrawal || self.may_submit(open);
@@ -93,29 +97,29 @@ impl InstructionBook {
             );
             self.dequeue(*number);
             if let Some(open) = self.mark_stale(*number) {
-                assert!(open.attempt.replace(kind).is_none(), "an instruction has one attempt at a time");
-                entries.push(open.entry.clone());
+                assert!(open.attempt_in_flight.replace(kind).is_none(), "an instruction has one attempt at a time");
+                entries.push(open.instruction.clone());
             }
         }
         self.attempts_in_flight += 1;
-        Attempt { entries, reserved_funds: needs }
+        SettlementAttempt { instructions: entries, reserved_funds: needs }
     }
 
     /// Ends a settlement attempt and releases its reserved funds. Call this only after all of the attempt's
     /// transactions have a final outcome, and the committed transactions have been applied.
-    pub(in crate::instructions) fn end_attempt(&mut self, attempt: Attempt, failure: Option<&str>) {
+    pub(in crate::instructions) fn end_attempt(&mut self, attempt: SettlementAttempt, failure: Option<&str>) {
         self.attempts_in_flight = self.attempts_in_flight.checked_sub(1).expect("every attempt that ends has begun");
         attempt.reserved_funds.into_iter().for_each(|need| self.queues.funds.release(need));
-        for entry in &attempt.entries {
-            if let Some(open) = self.mark_stale(entry.number) {
-                (open.attempt, open.last_failure) = (None, failure.map(str::to_owned));
+        for entry in &attempt.instructions {
+            if let Some(open) = self.mark_stale(entry.serial_number) {
+                (open.attempt_in_flight, open.last_attempt_error) = (None, failure.map(str::to_owned));
             }
         }
     }
 
     /// Returns the next ledger operation for an instruction, or `None` while it waits for a match.
     pub(in crate::instructions) fn next_operation(&self, number: u64) -> Option<AttemptOperation> {
-        let entry = &self.open_instructions.get(&number)?.entry;
+        let entry = &self.open_instructions.get(&number)?.instruction;
         let (party_and_reference, deliver) = ((entry.party(), entry.reference.clone()), entry.details.delivered_leg);
         let swap = |first: &QueuedInstruction, second| {
             let references = [(first.party(), first.reference.clone()), second];
@@ -130,7 +134,7 @@ impl InstructionBook {
             }
             (QueuedAction::Swap, _) => swap(entry, entry.references().pop()?),
             (QueuedAction::Trade, Some((SideId::Queued(partner), _))) => {
-                let partner = &self.open_instructions.get(partner)?.entry;
+                let partner = &self.open_instructions.get(partner)?.instruction;
                 // Settle on the seller's terms, for consistency with trades between two different desks.
                 let (seller, buyer) = if entry.details.is_purchase() { (partner, entry) } else { (entry, partner) };
                 swap(seller, (buyer.party(), buyer.reference.clone()))
@@ -138,7 +142,7 @@ impl InstructionBook {
             (QueuedAction::Trade, Some((SideId::Offer(position), _))) => AttemptOperation::Accept(
                 party_and_reference.0,
                 party_and_reference.1,
-                Box::new(self.offers.get(position)?.0.clone()),
+                Box::new(self.offers_by_journal_position.get(position)?.0.clone()),
             ),
             (QueuedAction::Trade, None) if entry.needs_offer() => AttemptOperation::Offer(Box::new(entry.clone())),
             (QueuedAction::Trade, None) => return None,

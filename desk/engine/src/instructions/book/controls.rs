@@ -12,8 +12,8 @@ use crate::settle::gate::Cancellation;
 impl InstructionBook {
     /// Merges the holds, approvals and cancellations recorded on the ledger (`chains`) into an open instruction.
     pub(in crate::instructions) fn merge_controls(&mut self, number: u64, chains: &[ControlChain]) {
-        let Some(entry) = self.open_instructions.get_mut(&number).map(|open| &mut open.entry) else { return };
-        if entry.controls.replicas.is_empty() && chains.iter().all(|chain| chain.revisions.is_empty()) {
+        let Some(entry) = self.open_instructions.get_mut(&number).map(|open| &mut open.instruction) else { return };
+        if entry.controls.local_states.is_empty() && chains.iter().all(|chain| chain.revision_ids.is_empty()) {
             return;
         }
         let before = canonical_bytes(&entry.controls);
@@ -30,7 +30,7 @@ impl InstructionBook {
         actor: Actor<'_>,
         place_hold: fn(&mut QueuedInstruction, Actor<'_>, LogTime),
     ) {
-        let Some(entry) = self.open_instructions.get_mut(&number).map(|open| &mut open.entry) else { return };
+        let Some(entry) = self.open_instructions.get_mut(&number).map(|open| &mut open.instruction) else { return };
         let before = entry.holds();
         place_hold(entry, actor, self.now);
         if entry.holds() != before {
@@ -41,8 +41,8 @@ impl InstructionBook {
 
     /// Marks an instruction to be stored, without adding a step to its history.
     pub(in crate::instructions) fn mark_unsaved(&mut self, number: u64) {
-        self.stale_entries.insert(number);
-        self.unsaved_entries.insert(number);
+        self.stale_instruction_numbers.insert(number);
+        self.unsaved_instruction_numbers.insert(number);
     }
 
     /// Schedules a new on-ledger cancellation record for each reference. A repeated request is published again, because
@@ -53,7 +53,7 @@ impl InstructionBook {
         actor: &str,
     ) {
         for (party, reference) in references {
-            let revision = Some(self.settlement_gate.new_revision());
+            let revision = Some(self.settlement_gate.new_revision_id());
             self.add_cancellation(Cancellation { party, reference, cancelled_by: actor.to_owned(), revision });
         }
     }
@@ -70,17 +70,19 @@ impl InstructionBook {
     /// ledger yet.
     pub(in crate::instructions) fn has_unpublished_controls(&self, references: &[NoteId]) -> bool {
         references.iter().any(|reference| {
-            let open =
-                self.numbers_by_reference_id.get(reference).and_then(|number| self.open_instructions.get(number));
-            open.is_some_and(|open| open.entry.has_unpublished_controls())
+            let open = self
+                .instruction_numbers_by_reference
+                .get(reference)
+                .and_then(|number| self.open_instructions.get(number));
+            open.is_some_and(|open| open.instruction.has_unpublished_controls())
                 || self.settlement_gate.lock_reference_states().pending_cancellations.contains_key(reference)
         })
     }
 
     /// Records that the access token `token` has read this version of an amended instruction, so that it can approve
     /// the instruction without stating the version.
-    pub(in crate::instructions) fn record_version_seen(&mut self, token: &str, number: u64, version: u32) {
-        let entry = self.open_instructions.get_mut(&number).map(|open| &mut open.entry);
+    pub(in crate::instructions) fn record_amendment_seen(&mut self, token: &str, number: u64, version: u32) {
+        let entry = self.open_instructions.get_mut(&number).map(|open| &mut open.instruction);
         let unapproved_entry =
             entry.filter(|entry| entry.version == version && entry.approval == ApprovalStatus::Pending);
         if unapproved_entry
@@ -97,7 +99,7 @@ impl InstructionBook {
         let rules = self.settlement_gate.rules();
         self.open_instructions
             .values()
-            .flat_map(|open| open.entry.maximum_deliveries())
-            .for_each(|it| _ = self.settlement_gate.daily_totals.reserve(&rules, it));
+            .flat_map(|open| open.instruction.maximum_deliveries())
+            .for_each(|it| _ = self.settlement_gate.daily_totals.reserve_and_check_threshold_exceeded(&rules, it));
     }
 }

@@ -17,21 +17,21 @@ impl InstructionBook {
     /// Applies a journal event to the open instructions and offers. The call is idempotent, and tolerates late events
     /// about the desk's own offers.
     pub(in crate::instructions) fn apply_event(&mut self, record: &SettlementRecord) {
-        if record.event != EventKind::Proposed && !is_injected(InjectedBug::IncomingFundsUnnoticed) {
+        if record.event_kind != EventKind::Proposed && !is_injected(InjectedBug::IncomingFundsUnnoticed) {
             let is_refund = record.status() != SettlementStatus::Settled;
             record.legs.iter().for_each(|leg| {
                 self.queues.funds.mark_stale((if is_refund { leg.payer } else { leg.receiver }, leg.asset))
             });
         }
-        self.record_funding(record);
-        self.apply_to_offers(record);
+        self.record_incoming_funds(record);
+        self.apply_event_to_offers(record);
         for (party, reference, _) in &record.references {
-            if let Some(number) = self.numbers_by_reference_id.get(&NoteId::of_reference(party, reference)) {
+            if let Some(number) = self.instruction_numbers_by_reference.get(&NoteId::of_reference(party, reference)) {
                 self.apply_reference_use(*number, record);
             }
         }
         if let Some(number) = OfferReference::seller_reference_of(record).and_then(|(seller, seller_reference)| {
-            self.numbers_by_reference_id.get(&NoteId::of_reference(&seller, &seller_reference))
+            self.instruction_numbers_by_reference.get(&NoteId::of_reference(&seller, &seller_reference))
         }) {
             match record.status() == SettlementStatus::Settled {
                 true => self.apply_reference_use(*number, record),
@@ -43,7 +43,7 @@ impl InstructionBook {
     /// Updates an instruction after the settlement `record` has consumed one of its references.
     pub(in crate::instructions) fn apply_reference_use(&mut self, number: u64, record: &SettlementRecord) {
         let Some(open) = self.open_instructions.get_mut(&number) else { return };
-        if open.entry.matches_offer(record) {
+        if open.instruction.matches_offer(record) {
             return self.apply_own_offer_event(number, record);
         }
         let (transaction, is_settled) = (record.transaction, record.status() == SettlementStatus::Settled);
@@ -51,54 +51,65 @@ impl InstructionBook {
         // of terms is a violation only if this desk's terms settled, because another desk may have settled the amended
         // terms correctly.
         let stop = open
-            .entry
+            .instruction
             .blocking_reason()
-            .filter(|stop| *stop != BlockingReason::TermsConflict || open.entry.is_settled_by(record));
+            .filter(|stop| *stop != BlockingReason::TermsConflict || open.instruction.is_settled_by(record));
         if let Some(stop) = stop.filter(|_| is_settled) {
-            open.entry.record_violation(stop, transaction, self.now);
-            self.unsaved_entries.insert(number);
+            open.instruction.record_violation(stop, transaction, self.now);
+            self.unsaved_instruction_numbers.insert(number);
         }
         // Also recognise the proposal by its terms id, because an amendment may have changed the instruction's legs
         // since.
-        let is_proposal = open.entry.matches_direct_proposal(record)
-            || (open.proposed_terms.is_some() && open.proposed_terms == record.terms);
-        if let Some(terms) = record.terms.filter(|_| is_settled || is_proposal) {
-            if open.offered_terms.get(&terms).is_some_and(|(position, _)| record.position < *position && !is_settled) {
+        let is_proposal = open.instruction.matches_direct_proposal(record)
+            || (open.proposed_terms.is_some() && open.proposed_terms == record.terms_id);
+        if let Some(terms) = record.terms_id.filter(|_| is_settled || is_proposal) {
+            if open
+                .offer_statuses_by_terms
+                .get(&terms)
+                .is_some_and(|(position, _)| record.journal_position < *position && !is_settled)
+            {
                 return;
             }
-            let is_open = !is_settled && has_funds_locked_by(record, &open.entry.party());
-            open.offered_terms.insert(terms, (record.position, is_open));
-            open.entry.is_offered = open.open_offers().count() > 0;
-            self.stale_entries.insert(number);
+            let is_open = !is_settled && has_funds_locked_by(record, &open.instruction.party());
+            open.offer_statuses_by_terms.insert(terms, (record.journal_position, is_open));
+            open.instruction.is_offered = open.open_offers().count() > 0;
+            self.stale_instruction_numbers.insert(number);
             if is_open {
                 // Treat the proposal as an offer, so that a hold or cancellation withdraws it.
                 open.proposed_terms = Some(terms);
                 return;
             }
         }
-        if !open.entry.is_settled_by(record) {
+        if !open.instruction.is_settled_by(record) {
             let description = if is_proposal && !is_settled { "a proposal that has ended" } else { "something else" };
             let reason = format!("its reference was used for {description}, in transaction {transaction}. Cancel it");
             // Clear any other hold that the desk placed, so that the more informative `reason` replaces it.
-            if !open.entry.is_held_by_caller() && open.entry.desk_hold != Some(HoldReason::Suspended(reason.clone())) {
-                open.entry.desk_hold = None;
+            if !open.instruction.is_held_by_caller()
+                && open.instruction.desk_hold != Some(HoldReason::Suspended(reason.clone()))
+            {
+                open.instruction.desk_hold = None;
             }
             return self.suspend(number, &reason);
         }
         assert!(is_settled, "only a settlement in the journal settles an instruction");
-        let counterparty = open.entry.details.counterparty();
+        let counterparty = open.instruction.details.counterparty();
         let their_reference = OfferReference::seller_reference_of(record).into_iter();
         let mut their_reference =
             their_reference.chain(record.references.iter().map(|(party, reference, _)| (*party, reference.clone())));
         if let Some((_, their_reference)) =
-            their_reference.find(|(party, _)| *party == counterparty && open.entry.trade_side().is_some())
+            their_reference.find(|(party, _)| *party == counterparty && open.instruction.trade_side().is_some())
         {
-            let side = open.entry.matched_side.as_ref().map_or(SideId::Offer(record.position), |(side, _)| *side);
-            open.entry.matched_side = Some((side, their_reference));
+            let side = open
+                .instruction
+                .matched_side
+                .as_ref()
+                .map_or(SideId::Offer(record.journal_position), |(side, _)| *side);
+            open.instruction.matched_side = Some((side, their_reference));
         }
         let (position, is_netted) = (JournalCursor::from_record(record).to_string(), open.is_being_netted());
-        let settled_outcome = QueuedOutcome::Settled { transaction, position, legs: record.legs.clone(), is_netted };
-        match open.entry.is_offered {
+        let settled_outcome =
+            QueuedOutcome::Settled { transaction, journal_cursor: position, legs: record.legs.clone(), is_netted };
+        match open.instruction.is_offered {
             true => self
                 .mark_stale(number)
                 .into_iter()
@@ -109,64 +120,68 @@ impl InstructionBook {
 
     /// Discards the known offers. Used while no instruction is open and events are not being read.
     pub(in crate::instructions) fn clear_offers(&mut self) {
-        std::mem::take(&mut self.offers)
+        std::mem::take(&mut self.offers_by_journal_position)
             .into_keys()
             .for_each(|position| self.unmatched_sides.remove(SideId::Offer(position)));
-        self.offer_positions_by_terms.clear();
+        self.offer_journal_positions_by_terms.clear();
     }
 
     /// Tells the funding queues that an account has received funds from a new payment or issue. Skips a payment that
     /// was itself queued with insufficient funds.
-    fn record_funding(&mut self, record: &SettlementRecord) {
-        let is_new = record.position > self.newest_position;
-        self.newest_position = self.newest_position.max(record.position);
-        let (Some(leg), None, true) = (record.legs.first(), record.terms, is_new) else { return };
+    fn record_incoming_funds(&mut self, record: &SettlementRecord) {
+        let is_new = record.journal_position > self.last_applied_journal_position;
+        self.last_applied_journal_position = self.last_applied_journal_position.max(record.journal_position);
+        let (Some(leg), None, true) = (record.legs.first(), record.terms_id, is_new) else { return };
         let mut numbers = record
             .references
             .iter()
-            .filter_map(|(by, it, _)| self.numbers_by_reference_id.get(&NoteId::of_reference(by, it)));
+            .filter_map(|(by, it, _)| self.instruction_numbers_by_reference.get(&NoteId::of_reference(by, it)));
         if !numbers.any(|number| {
-            self.open_instructions.get(number).is_some_and(|open| open.entry.state == QueuedState::LackingFunds)
+            self.open_instructions.get(number).is_some_and(|open| open.instruction.state == QueuedState::LackingFunds)
         }) {
-            self.queues.record_funding(&(leg.receiver, leg.asset));
+            self.queues.record_incoming_funds(&(leg.receiver, leg.asset));
         }
     }
 
     /// Applies a journal event to the set of open offers that were made to the desk's parties.
-    fn apply_to_offers(&mut self, record: &SettlementRecord) {
-        let Some(terms) = record.terms else { return };
-        let existing = self.offer_positions_by_terms.get(&terms).copied();
+    fn apply_event_to_offers(&mut self, record: &SettlementRecord) {
+        let Some(terms) = record.terms_id else { return };
+        let existing = self.offer_journal_positions_by_terms.get(&terms).copied();
         let is_open = record.status() == SettlementStatus::Open;
         let offer = is_open.then(|| Offer::from_record(record, self.now)).flatten();
         let offer = offer.filter(|offer| self.names.is_own_party(&offer.acceptor_leg().payer));
-        let is_same = |position| self.offers.get(&position).map(|(existing, _)| existing) == offer.as_ref();
-        if existing.is_some_and(|position| position > record.position || is_same(position)) {
+        let is_same =
+            |position| self.offers_by_journal_position.get(&position).map(|(existing, _)| existing) == offer.as_ref();
+        if existing.is_some_and(|position| position > record.journal_position || is_same(position)) {
             return;
         }
         if let Some(position) = existing {
             self.unmatched_sides.remove(SideId::Offer(position));
-            self.offer_positions_by_terms.remove(&terms);
-            self.stale_entries.extend(self.offers.remove(&position).and_then(|(_, by)| by));
+            self.offer_journal_positions_by_terms.remove(&terms);
+            self.stale_instruction_numbers
+                .extend(self.offers_by_journal_position.remove(&position).and_then(|(_, by)| by));
         }
         if let Some(offer) = offer {
-            self.offer_positions_by_terms.insert(terms, record.position);
-            self.offers.insert(record.position, (offer, None));
-            self.match_or_pool_offer(record.position);
+            self.offer_journal_positions_by_terms.insert(terms, record.journal_position);
+            self.offers_by_journal_position.insert(record.journal_position, (offer, None));
+            self.try_match_offer(record.journal_position);
         }
     }
 
     fn apply_own_offer_event(&mut self, number: u64, record: &SettlementRecord) {
-        let (Some(open), Some(terms)) = (self.mark_stale(number), record.terms) else { return };
-        if open.offered_terms.get(&terms).is_some_and(|(position, _)| record.position < *position) {
+        let (Some(open), Some(terms)) = (self.mark_stale(number), record.terms_id) else { return };
+        if open.offer_statuses_by_terms.get(&terms).is_some_and(|(position, _)| record.journal_position < *position) {
             return;
         }
-        open.offered_terms.insert(terms, (record.position, has_funds_locked_by(record, &open.entry.party())));
+        open.offer_statuses_by_terms
+            .insert(terms, (record.journal_position, has_funds_locked_by(record, &open.instruction.party())));
         let is_offered = open.open_offers().count() > 0;
-        if is_offered == open.entry.is_offered {
+        if is_offered == open.instruction.is_offered {
             return;
         }
-        let is_own_withdrawal = open.attempt == Some(AttemptKind::OfferWithdrawal) || open.pending_change_count > 0;
-        let (description, suspension) = match record.event {
+        let is_own_withdrawal =
+            open.attempt_in_flight == Some(AttemptKind::OfferWithdrawal) || open.pending_change_count > 0;
+        let (description, suspension) = match record.event_kind {
             _ if is_offered => ("offered it on the ledger", None),
             EventKind::Rejected => ("saw its offer end", Some("its offer was rejected")),
             EventKind::Withdrawn if is_own_withdrawal => ("withdrew its offer", None),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use client::NettedTrade;
 use ledger::Leg;
 
-use super::{Attempt, AttemptKind, AttemptOperation, InstructionBook, OpenInstruction};
+use super::{AttemptKind, AttemptOperation, InstructionBook, OpenInstruction, SettlementAttempt};
 use crate::instructions::candidates::{AccountFunds, NettingCandidate, NettingInput, net_debits};
 use crate::instructions::entry::DESK_ACTOR;
 use crate::instructions::funds::{Account, FundingNeed};
@@ -16,11 +16,11 @@ use crate::settle::resolver::LedgerAction;
 impl OpenInstruction {
     /// Whether the instruction is part of a netting attempt, so that its settlement should be recorded as netted.
     pub(super) fn is_being_netted(&self) -> bool {
-        self.attempt.map_or_else(|| self.was_just_chosen_for_netting(), |kind| kind == AttemptKind::Netted)
+        self.attempt_in_flight.map_or_else(|| self.was_just_chosen_for_netting(), |kind| kind == AttemptKind::Netted)
     }
 
     fn was_just_chosen_for_netting(&self) -> bool {
-        self.entry.history.last().is_some_and(|step| step.event == HistoryEvent::ChosenForNetting)
+        self.instruction.history.last().is_some_and(|step| step.event == HistoryEvent::ChosenForNetting)
     }
 }
 
@@ -32,7 +32,8 @@ impl InstructionBook {
         can_reserve: impl Fn(&Leg) -> bool,
     ) -> NettingInput {
         let credited_accounts = |rank: QueueRank| {
-            let legs = self.open_instructions.get(&rank.1).map(|open| open.entry.details.legs()).unwrap_or_default();
+            let legs =
+                self.open_instructions.get(&rank.1).map(|open| open.instruction.details.legs()).unwrap_or_default();
             legs.iter().map(|leg| (leg.receiver, leg.asset)).collect()
         };
         let found = self.queues.select_for_netting(credited_accounts);
@@ -44,17 +45,22 @@ impl InstructionBook {
         for account in candidates.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)) {
             accounts.entry(account).or_insert_with(|| AccountFunds {
                 free_balance: self.queues.funds.free_balance(&account).unwrap_or_default(),
-                reservation: self
+                reservation_holder_and_remainder: self
                     .queues
-                    .reservation(&account)
+                    .reservation_holder_and_remainder(&account)
                     .and_then(|(rank, left)| Some((self.netting_candidate(rank)?, left))),
             });
         }
-        NettingInput { candidates, accounts, now: self.now, is_gross_paused: self.queues.is_gross_paused() }
+        NettingInput {
+            candidates,
+            accounts,
+            now: self.now,
+            is_gross_settlement_paused: self.queues.is_gross_settlement_paused(),
+        }
     }
 
     fn netting_candidate(&self, rank: QueueRank) -> Option<NettingCandidate> {
-        let OpenInstruction { entry, .. } =
+        let OpenInstruction { instruction: entry, .. } =
             self.open_instructions.get(&rank.1).filter(|open| open.rank == Some(rank))?;
         let (legs, trade) = match self.next_operation(rank.1)? {
             AttemptOperation::PayOrIssue(_, reference, LedgerAction::Pay(leg)) => {
@@ -78,7 +84,7 @@ impl InstructionBook {
 
     /// Starts the settlement attempt for a netting set. Returns `None` if one of its instructions has changed since the
     /// set was chosen, or the funds are no longer sufficient.
-    pub(in crate::instructions) fn begin_netting(&mut self, set: &[NettingCandidate]) -> Option<Attempt> {
+    pub(in crate::instructions) fn begin_netting(&mut self, set: &[NettingCandidate]) -> Option<SettlementAttempt> {
         let is_same =
             |chosen: &NettingCandidate| self.netting_candidate(chosen.rank).is_some_and(|it| it.trade == chosen.trade);
         let needs: Vec<FundingNeed> = net_debits(set.iter());
@@ -88,7 +94,7 @@ impl InstructionBook {
             return None;
         }
         needs.iter().for_each(|need| self.queues.funds.reserve(*need));
-        let numbers: Vec<u64> = set.iter().flat_map(|it| self.settlement_group(it.rank.1)).collect();
+        let numbers: Vec<u64> = set.iter().flat_map(|it| self.instructions_settling_together(it.rank.1)).collect();
         for number in &numbers {
             if self.open_instructions.get(number).is_some_and(|open| !open.was_just_chosen_for_netting()) {
                 self.edit(*number, DESK_ACTOR, HistoryEvent::ChosenForNetting, |_entry| {});

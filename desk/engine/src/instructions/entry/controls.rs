@@ -10,8 +10,8 @@ use super::{DESK_ACTOR, InstructionDetails, QueuedInstruction};
 use crate::instructions::hold::HoldReason;
 use crate::model::caller::Caller;
 use crate::model::control::{
-    ApprovalStatus, BlockingReason, ControlChain, ControlReplica, ControlState, Hold, HoldPrivilege, HoldSource,
-    PermittedTerms,
+    ApprovalStatus, BlockingReason, ControlChain, Hold, HoldPrivilege, HoldSource, LocalControlState, PermittedTerms,
+    SettlementControlState,
 };
 
 /// The maximum number of authors (access tokens that submitted or amended an instruction) that are shared with other
@@ -22,11 +22,11 @@ const SHARED_AUTHORS_MAX: usize = 64;
 pub(in crate::instructions) struct InstructionControls {
     /// This desk's copy of the hold, approval and cancellation state of each of the instruction's references. The list
     /// is empty until any such state is set.
-    pub(in crate::instructions) replicas: Vec<ControlReplica>,
+    pub(in crate::instructions) local_states: Vec<LocalControlState>,
     pub(in crate::instructions) amendment: Option<LastAmendment>,
     /// A description of the violation, if the reference settled despite a hold, cancellation, amendment or missing
     /// approval.
-    pub(in crate::instructions) violation: Option<String>,
+    pub(in crate::instructions) violation_description: Option<String>,
 }
 
 /// The source of an instruction's latest amendment, and the tokens that have seen the amended terms.
@@ -41,35 +41,38 @@ pub(in crate::instructions) struct LastAmendment {
 #[derive(Debug, Clone, Copy)]
 pub(in crate::instructions) struct Actor<'a> {
     pub(in crate::instructions) name: &'a str,
-    pub(in crate::instructions) level: HoldPrivilege,
+    pub(in crate::instructions) hold_privilege: HoldPrivilege,
     pub(in crate::instructions) source: HoldSource,
 }
 
 impl<'a> Actor<'a> {
     pub(in crate::instructions) fn from_caller(caller: &'a dyn Caller, source: HoldSource) -> Self {
-        Self { name: caller.name(), level: caller.hold_privilege(), source }
+        Self { name: caller.name(), hold_privilege: caller.hold_privilege(), source }
     }
 }
 
 impl QueuedInstruction {
     /// Returns the combined hold, approval and cancellation state of all of the instruction's references.
-    pub(in crate::instructions) fn merged_control_state(&self) -> ControlState {
-        self.controls.replicas.iter().fold(ControlState::default(), |all, replica| all.merge(&replica.control))
+    pub(in crate::instructions) fn merged_control_state(&self) -> SettlementControlState {
+        self.controls
+            .local_states
+            .iter()
+            .fold(SettlementControlState::default(), |all, replica| all.merge(&replica.control_state))
     }
 
     pub(in crate::instructions) fn blocking_reason(&self) -> Option<BlockingReason> {
         let control = self.merged_control_state();
-        control.blocking_reason(control.terms.is_some().then(|| self.terms_digest()))
+        control.blocking_reason(control.permitted_terms.is_some().then(|| self.terms_digest()))
     }
 
     /// Whether the instruction has a hold, release, approval, amendment or cancellation that may not be on the ledger
     /// yet.
     pub(in crate::instructions) fn has_unpublished_controls(&self) -> bool {
-        self.controls.replicas.iter().any(|replica| replica.is_pending)
+        self.controls.local_states.iter().any(|replica| replica.has_unpublished_revision)
     }
 
     pub(in crate::instructions) fn is_held_by_caller(&self) -> bool {
-        self.controls.replicas.iter().any(|replica| !replica.control.holds.is_empty())
+        self.controls.local_states.iter().any(|replica| !replica.control_state.holds.is_empty())
     }
 
     /// Returns all holds on the instruction, starting with the hold of the most privileged caller.
@@ -79,7 +82,7 @@ impl QueuedInstruction {
             .holds
             .into_values()
             .rev()
-            .map(|hold| HoldReason::Caller(hold.placed_by, hold.source));
+            .map(|hold| HoldReason::RequestedByCaller(hold.placed_by, hold.source));
         caller_holds.chain(self.desk_hold.clone()).collect()
     }
 
@@ -87,14 +90,18 @@ impl QueuedInstruction {
     /// of automatic holds after a restore does not remove it.
     pub(in crate::instructions) fn place_hold(&mut self, actor: Actor<'_>, now: LogTime) {
         self.desk_hold = None;
-        for replica in self.replicas_mut() {
-            replica.place_hold(actor.level, Hold { placed_by: actor.name.to_owned(), source: actor.source }, now);
+        for replica in self.local_control_states_mut() {
+            replica.place_hold(
+                actor.hold_privilege,
+                Hold { placed_by: actor.name.to_owned(), source: actor.source },
+                now,
+            );
         }
     }
 
     /// Handles a resubmission that requests a hold. An instruction that has been released stays released. If the
     /// instruction is still on hold, the actor's hold is added, because the response confirms that hold to the actor.
-    pub(in crate::instructions) fn repeat_hold(&mut self, actor: Actor<'_>, now: LogTime) {
+    pub(in crate::instructions) fn place_hold_on_resubmission(&mut self, actor: Actor<'_>, now: LogTime) {
         if !self.holds().is_empty() || self.blocking_reason() == Some(BlockingReason::TermsConflict) {
             self.place_hold(actor, now);
         }
@@ -106,21 +113,22 @@ impl QueuedInstruction {
     pub(in crate::instructions) fn releasable_holds(&self, actor: Actor<'_>) -> Vec<HoldPrivilege> {
         let holds = self.merged_control_state().holds.into_iter().rev();
         let permitted_holds =
-            holds.filter(|(level, _)| *level <= actor.level || is_injected(InjectedBug::AnyoneReleasesHold));
-        let is_file = actor.source == HoldSource::File;
-        let releasable_levels =
-            permitted_holds.filter(|(_, hold)| !is_file || hold.source == HoldSource::File).map(|(level, _)| level);
+            holds.filter(|(level, _)| *level <= actor.hold_privilege || is_injected(InjectedBug::AnyoneReleasesHold));
+        let is_file = actor.source == HoldSource::TradeFile;
+        let releasable_levels = permitted_holds
+            .filter(|(_, hold)| !is_file || hold.source == HoldSource::TradeFile)
+            .map(|(level, _)| level);
         releasable_levels.take(if is_file { usize::MAX } else { 1 }).collect()
     }
 
     pub(in crate::instructions) fn release(&mut self, actor: Actor<'_>, now: LogTime) {
         let released_levels = self.releasable_holds(actor);
-        self.desk_hold.take_if(|_| actor.source != HoldSource::File);
+        self.desk_hold.take_if(|_| actor.source != HoldSource::TradeFile);
         if !released_levels.is_empty() {
             self.update_controls(now, |control| control.holds.retain(|level, _| !released_levels.contains(level)));
             // Allow the reference to settle only on this instruction's terms, because another desk may have queued it
             // with different terms that the releasing caller has not seen.
-            if self.merged_control_state().terms.is_none() {
+            if self.merged_control_state().permitted_terms.is_none() {
                 self.restrict_to_current_terms(0, now);
             }
         }
@@ -134,7 +142,7 @@ impl QueuedInstruction {
         let digest = self.terms_digest();
         self.update_controls(now, |control| {
             control
-                .terms
+                .permitted_terms
                 .iter_mut()
                 .filter(|it| it.digest == digest)
                 .for_each(|it| it.approval = ApprovalStatus::Granted)
@@ -162,7 +170,7 @@ impl QueuedInstruction {
     /// Restricts the instruction's references to settling only on the amended terms. If another desk has made the same
     /// amendment, that desk's approval applies.
     pub(in crate::instructions) fn restrict_to_amended_terms(&mut self, file: Option<u64>, now: LogTime) {
-        let bound = self.merged_control_state().terms;
+        let bound = self.merged_control_state().permitted_terms;
         if bound.as_ref().is_some_and(|bound| bound.approval != ApprovalStatus::NotNeeded) {
             self.approval = ApprovalStatus::Pending;
         }
@@ -176,11 +184,11 @@ impl QueuedInstruction {
     /// Converts the holds and approval of an instruction in storage format 1 into the state that desks share.
     /// Instructions in newer formats are unchanged.
     pub(in crate::instructions) fn migrate_controls(&mut self, level_of: impl Fn(&str) -> HoldPrivilege, now: LogTime) {
-        if !self.controls.replicas.is_empty() {
+        if !self.controls.local_states.is_empty() {
             return;
         }
-        if let Some(HoldReason::Caller(name, source)) = &self.desk_hold.clone() {
-            self.place_hold(Actor { name, level: level_of(name), source: *source }, now);
+        if let Some(HoldReason::RequestedByCaller(name, source)) = &self.desk_hold.clone() {
+            self.place_hold(Actor { name, hold_privilege: level_of(name), source: *source }, now);
         }
         let mut with_priorities = (1..=9).map(|priority| InstructionDetails { priority, ..self.details.clone() });
         if self.version > 1 && !with_priorities.any(|details| details.digest() == self.original_digest) {
@@ -194,8 +202,8 @@ impl QueuedInstruction {
     /// any change to its history.
     pub(in crate::instructions) fn merge_controls(&mut self, chains: &[ControlChain], now: LogTime) {
         let before = self.merged_control_state();
-        self.controls.replicas.resize_with(chains.len(), ControlReplica::default);
-        self.controls.replicas.iter_mut().zip(chains).for_each(|(replica, chain)| replica.merge(chain, now));
+        self.controls.local_states.resize_with(chains.len(), LocalControlState::default);
+        self.controls.local_states.iter_mut().zip(chains).for_each(|(replica, chain)| replica.merge(chain, now));
         self.apply_shared_approval();
         if self.merged_control_state() != before {
             let unblocked_description = if before.holds.is_empty() && self.approval == ApprovalStatus::Granted {
@@ -215,7 +223,7 @@ impl QueuedInstruction {
         transaction: TransactionId,
         now: LogTime,
     ) {
-        if self.controls.violation.is_none() && !is_injected(InjectedBug::SettlementDespiteHoldUnreported) {
+        if self.controls.violation_description.is_none() && !is_injected(InjectedBug::SettlementDespiteHoldUnreported) {
             let description =
                 format!("its reference settled in transaction {transaction} although it was {}", stop.description());
             tracing::warn!(
@@ -223,7 +231,7 @@ impl QueuedInstruction {
                 "a queued instruction settled despite a stop: {description}"
             );
             self.add_history_step(now, DESK_ACTOR, format!("found that {description}"));
-            self.controls.violation = Some(description);
+            self.controls.violation_description = Some(description);
         }
     }
 
@@ -232,22 +240,24 @@ impl QueuedInstruction {
     }
 
     fn restrict_to_current_terms(&mut self, amendments: u32, now: LogTime) {
-        let authors = self.authors[self.authors.len().saturating_sub(SHARED_AUTHORS_MAX)..].to_vec();
+        let authors =
+            self.author_token_names[self.author_token_names.len().saturating_sub(SHARED_AUTHORS_MAX)..].to_vec();
         let terms = PermittedTerms {
             amendment_count: amendments,
             digest: self.terms_digest(),
             approval: self.approval,
             authors,
         };
-        let terms_restriction = ControlState { terms: Some(terms), ..ControlState::default() };
+        let terms_restriction =
+            SettlementControlState { permitted_terms: Some(terms), ..SettlementControlState::default() };
         self.update_controls(now, |control| *control = control.clone().merge(&terms_restriction));
         self.apply_shared_approval();
     }
 
     fn apply_shared_approval(&mut self) {
-        let Some(mut bound) = self.merged_control_state().terms else { return };
-        bound.authors.retain(|author| !self.authors.contains(author));
-        self.authors.extend(bound.authors);
+        let Some(mut bound) = self.merged_control_state().permitted_terms else { return };
+        bound.authors.retain(|author| !self.author_token_names.contains(author));
+        self.author_token_names.extend(bound.authors);
         if bound.digest == self.terms_digest() {
             self.approval = bound.approval;
         }
@@ -256,17 +266,17 @@ impl QueuedInstruction {
         }
     }
 
-    fn replicas_mut(&mut self) -> &mut [ControlReplica] {
+    fn local_control_states_mut(&mut self) -> &mut [LocalControlState] {
         let count = self.references().len();
-        self.controls.replicas.resize_with(count, ControlReplica::default);
-        &mut self.controls.replicas
+        self.controls.local_states.resize_with(count, LocalControlState::default);
+        &mut self.controls.local_states
     }
 
-    fn update_controls(&mut self, now: LogTime, change: impl Fn(&mut ControlState)) {
-        for replica in self.replicas_mut() {
-            let before = replica.control.clone();
-            change(&mut replica.control);
-            if replica.control != before {
+    fn update_controls(&mut self, now: LogTime, change: impl Fn(&mut SettlementControlState)) {
+        for replica in self.local_control_states_mut() {
+            let before = replica.control_state.clone();
+            change(&mut replica.control_state);
+            if replica.control_state != before {
                 replica.add_revision(now);
             }
         }

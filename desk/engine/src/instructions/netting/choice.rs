@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gridlock::{Budget, Gridlock, Movement, WeightedTrade};
+use gridlock::{Gridlock, Movement, SearchBudget, WeightedTrade};
 use ledger::{AssetType, Leg, Party};
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ use crate::instructions::funds::{Account, FundingNeed};
 use crate::instructions::queues::QueueRank;
 
 /// A solver budget that allows only gross settlement and other steps that need no search.
-const NO_SEARCH_BUDGET: Budget = Budget { steps_max: 0, trades_max: usize::MAX };
+const NO_SEARCH_BUDGET: SearchBudget = SearchBudget { steps_max: 0, trades_max: usize::MAX };
 
 /// The largest ratio between two candidate weights that the solver can handle together. Beyond it, the smaller weight
 /// is lost in the solver's numerical tolerances.
@@ -51,9 +51,9 @@ pub(super) fn choose_netting_sets(netting_input: &NettingInput, rules: &NettingR
     let weights = CandidateWeights::for_component(&[], &rules.unit_values, netting_input.now);
     let mut chooser = NettingSetChooser { input: netting_input, rules, weights, debits_by_account: BTreeMap::new() };
     let (mut sets, mut taken) = (Vec::new(), BTreeSet::<QueueRank>::new());
-    for mut scope in netting_scopes(&netting_input.candidates, rules.party_groups.as_deref()) {
+    for mut scope in split_by_party_group(&netting_input.candidates, rules.party_groups.as_deref()) {
         scope.retain(|candidate| !taken.contains(&candidate.rank));
-        let mut parts = competing_components(chooser.retain_fundable(scope));
+        let mut parts = partition_by_shared_funds(chooser.retain_fundable(scope));
         while let Some(part) = parts.pop() {
             let (chosen, lighter) = chooser.choose_by_weight_tier(part);
             for set in chosen {
@@ -63,7 +63,7 @@ pub(super) fn choose_netting_sets(netting_input: &NettingInput, rules: &NettingR
                 taken.extend(set.iter().map(|candidate| candidate.rank));
                 sets.push(set.into_iter().cloned().collect());
             }
-            parts.extend(competing_components(lighter));
+            parts.extend(partition_by_shared_funds(lighter));
         }
     }
     sets
@@ -71,10 +71,10 @@ pub(super) fn choose_netting_sets(netting_input: &NettingInput, rules: &NettingR
 
 /// Splits the candidates into connected components that do not compete for funds. Two candidates are connected if they
 /// share an account that any candidate debits.
-fn competing_components(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
+fn partition_by_shared_funds(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
     let debited_accounts: BTreeSet<Account> =
         set.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)).collect();
-    components_by_key(set, |leg| {
+    split_into_connected_components(set, |leg| {
         let (from, to) = ((leg.payer, leg.asset), (leg.receiver, leg.asset));
         [from, if debited_accounts.contains(&to) { to } else { from }]
     })
@@ -86,7 +86,10 @@ fn parties_of(candidate: &NettingCandidate) -> BTreeSet<Party> {
 
 /// Returns the sets of candidates that may share a transaction. If `groups` is `None`, all candidates form one set.
 /// Otherwise there is one set per group of parties, followed by one per pair of parties that is in no group.
-fn netting_scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTreeSet<Party>]>) -> Vec<CandidateSet<'a>> {
+fn split_by_party_group<'a>(
+    candidates: &'a [NettingCandidate],
+    groups: Option<&[BTreeSet<Party>]>,
+) -> Vec<CandidateSet<'a>> {
     let Some(groups) = groups else { return vec![candidates.iter().collect()] };
     let mut pairs = BTreeMap::<BTreeSet<Party>, CandidateSet<'a>>::new();
     candidates.iter().for_each(|candidate| pairs.entry(parties_of(candidate)).or_default().push(candidate));
@@ -103,13 +106,16 @@ fn netting_scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTree
 }
 
 /// Splits netting candidates into connected components that have no party in common, preserving the candidates' order.
-fn components_by_party(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
-    components_by_key(set, |leg| [leg.payer, leg.receiver])
+fn partition_by_shared_party(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
+    split_into_connected_components(set, |leg| [leg.payer, leg.receiver])
 }
 
 /// Splits netting candidates into connected components. Two candidates are connected if `keys_of` returns a common key
 /// for their legs.
-fn components_by_key<K: Ord + Copy>(set: CandidateSet<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -> Vec<CandidateSet<'_>> {
+fn split_into_connected_components<K: Ord + Copy>(
+    set: CandidateSet<'_>,
+    keys_of: impl Fn(&Leg) -> [K; 2],
+) -> Vec<CandidateSet<'_>> {
     let mut parents = BTreeMap::<K, K>::new();
     let root = |parents: &BTreeMap<K, K>, key| std::iter::successors(key, |it| parents.get(it).copied()).last();
     let first_key = |candidate: &NettingCandidate| candidate.legs.iter().flat_map(&keys_of).next();
@@ -130,14 +136,14 @@ fn components_by_key<K: Ord + Copy>(set: CandidateSet<'_>, keys_of: impl Fn(&Leg
 /// Whether some trades wait for each other's proceeds in a cycle. Without a cycle, any set that can settle can also
 /// settle gross.
 fn has_cycle(gridlock: &Gridlock) -> bool {
-    let mut debit_counts = vec![0_usize; gridlock.balances.len()];
-    gridlock.trades.iter().flat_map(|trade| &trade.legs).for_each(|leg| debit_counts[leg.from] += 1);
+    let mut debit_counts = vec![0_usize; gridlock.account_balances.len()];
+    gridlock.trades.iter().flat_map(|trade| &trade.legs).for_each(|leg| debit_counts[leg.payer_account] += 1);
     let mut remaining: Vec<&WeightedTrade> = gridlock.trades.iter().collect();
     loop {
         let before = remaining.len();
         remaining.retain(|trade| {
-            let is_needed = trade.legs.iter().any(|leg| debit_counts[leg.to] > 0);
-            trade.legs.iter().filter(|_| !is_needed).for_each(|leg| debit_counts[leg.from] -= 1);
+            let is_needed = trade.legs.iter().any(|leg| debit_counts[leg.receiver_account] > 0);
+            trade.legs.iter().filter(|_| !is_needed).for_each(|leg| debit_counts[leg.payer_account] -= 1);
             is_needed
         });
         if remaining.len() == before {
@@ -213,19 +219,20 @@ impl<'a> NettingSetChooser<'a> {
         if !has_cycle(&gridlock) {
             return Vec::new();
         }
-        let gross_weight = gridlock.resolve(NO_SEARCH_BUDGET, &|| true).gross_weight;
+        let gross_weight = gridlock.resolve(NO_SEARCH_BUDGET, &|| true).gross_settlement_weight;
         if gross_weight == self.total_weight(component) {
             return Vec::new();
         }
         let is_late = || Instant::now() >= self.rules.deadline;
-        let best = gridlock.resolve(Budget::for_trades(component.len(), self.rules.trades_max), &is_late);
+        let best = gridlock.resolve(SearchBudget::for_trades(component.len(), self.rules.trades_max), &is_late);
         // Prefer gross settlement, which has no limit on the number of trades. Netting runs again on whatever remains.
-        if best.weight < gross_weight && self.input.is_gross_paused {
+        if best.weight < gross_weight && self.input.is_gross_settlement_paused {
             return Vec::new();
         }
-        let mut sets = components_by_party(best.trades.iter().map(|index| component[*index]).collect());
+        let mut sets =
+            partition_by_shared_party(best.selected_trade_indices.iter().map(|index| component[*index]).collect());
         sets.retain(|set| {
-            self.build_gridlock(set, reserved_funds).resolve(NO_SEARCH_BUDGET, &|| true).gross_weight
+            self.build_gridlock(set, reserved_funds).resolve(NO_SEARCH_BUDGET, &|| true).gross_settlement_weight
                 < self.total_weight(set)
         });
         sets
@@ -240,19 +247,23 @@ impl<'a> NettingSetChooser<'a> {
     fn remaining_funds(&self, account: &Account) -> [u128; 2] {
         let Some(held) = self.input.accounts.get(account) else { return [0; 2] };
         let spent = self.debits_by_account.get(account).copied().unwrap_or_default();
-        [held.free_balance, held.reservation.as_ref().map_or(held.free_balance, |(_, unreserved)| *unreserved)]
-            .map(|it| (it - spent).max(0).unsigned_abs())
+        [
+            held.free_balance,
+            held.reservation_holder_and_remainder.as_ref().map_or(held.free_balance, |(_, unreserved)| *unreserved),
+        ]
+        .map(|it| (it - spent).max(0).unsigned_abs())
     }
 
     fn reservation_holder(&self, account: &Account) -> Option<&NettingCandidate> {
-        Some(&self.input.accounts.get(account)?.reservation.as_ref()?.0)
+        Some(&self.input.accounts.get(account)?.reservation_holder_and_remainder.as_ref()?.0)
     }
 
     /// Whether a netting set uses reserved funds only where permitted. Each connected component is checked separately,
     /// because otherwise an unrelated cycle would let small settlements overtake the settlement that reserved the
     /// funds.
     fn respects_reservations(&self, set: &[&NettingCandidate]) -> bool {
-        let parts = components_by_key(set.to_vec(), |leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]);
+        let parts =
+            split_into_connected_components(set.to_vec(), |leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]);
         parts.iter().all(|part| {
             let weight = self.total_weight(part);
             let is_outweighed = |holder: &NettingCandidate| {
@@ -276,21 +287,29 @@ impl<'a> NettingSetChooser<'a> {
             for leg in &candidate.legs {
                 let [from, to] = [leg.payer, leg.receiver].map(|party| {
                     *account_indexes.entry((party, leg.asset)).or_insert_with_key(|account| {
-                        gridlock.balances.push(
+                        gridlock.account_balances.push(
                             self.remaining_funds(account)
                                 [usize::from(reserved_funds == ReservedFundsPolicy::Protected)],
                         );
-                        gridlock.balances.len() - 1
+                        gridlock.account_balances.len() - 1
                     })
                 });
-                legs.push(Movement { from, to, amount: leg.quantity.minor_units().unsigned_abs() });
+                legs.push(Movement {
+                    payer_account: from,
+                    receiver_account: to,
+                    amount: leg.quantity.minor_units().unsigned_abs(),
+                });
                 let account = (leg.payer, leg.asset);
                 if reserved_funds == ReservedFundsPolicy::Protected
                     && self.reservation_holder(&account).is_some_and(|it| it.rank == candidate.rank)
                 {
                     let [free, unreserved] = self.remaining_funds(&account);
-                    legs.push(Movement { from: gridlock.balances.len(), to: from, amount: free - unreserved });
-                    gridlock.balances.push(free - unreserved);
+                    legs.push(Movement {
+                        payer_account: gridlock.account_balances.len(),
+                        receiver_account: from,
+                        amount: free - unreserved,
+                    });
+                    gridlock.account_balances.push(free - unreserved);
                 }
             }
             gridlock.trades.push(WeightedTrade { legs, weight: self.weights.weight_of(candidate) });

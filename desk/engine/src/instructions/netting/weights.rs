@@ -6,7 +6,7 @@ use ledger::{AssetType, Leg, LogTime};
 use num_traits::ToPrimitive;
 
 use crate::instructions::candidates::NettingCandidate;
-use crate::instructions::matching::{is_currency, security_and_cash};
+use crate::instructions::matching::{is_currency, sort_security_before_cash};
 
 /// The number of seconds in a day. A netting candidate's weight grows by its initial weight for each day of waiting,
 /// for at most `AGE_DAYS_MAX` days.
@@ -16,14 +16,14 @@ const AGE_DAYS_MAX: u64 = 30;
 const LOWEST_PRIORITY: u8 = 9;
 /// The number of bits to which the largest candidate weight is scaled, so that every weight is exactly representable as
 /// an `f64`.
-const WEIGHT_BITS: f64 = 52.0;
+const WEIGHT_PRECISION_BITS: f64 = 52.0;
 
 /// The decimal places and valuation rate of an asset, used to compare the values of netting candidates.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct UnitValue {
     pub(super) decimals: u8,
     /// The value of one whole unit of the asset, if the desk's settings specify it.
-    pub(super) rate: Option<f64>,
+    pub(super) value_per_whole_unit: Option<f64>,
 }
 
 /// Computes the solver weights of netting candidates that compete for the same funds.
@@ -32,7 +32,7 @@ pub(super) struct CandidateWeights<'a> {
     now: LogTime,
     /// The price per minor unit of each security that has no configured rate, taken from the first candidate that
     /// trades the security.
-    prices: BTreeMap<AssetType, f64>,
+    implied_prices_by_asset: BTreeMap<AssetType, f64>,
     /// The base-2 exponent of the factor by which weights are multiplied before they are converted to integers.
     scale_exponent: f64,
 }
@@ -45,17 +45,20 @@ impl<'a> CandidateWeights<'a> {
         units: &'a BTreeMap<AssetType, UnitValue>,
         now: LogTime,
     ) -> Self {
-        let mut weights = Self { unit_values: units, now, prices: BTreeMap::new(), scale_exponent: 0.0 };
+        let mut weights =
+            Self { unit_values: units, now, implied_prices_by_asset: BTreeMap::new(), scale_exponent: 0.0 };
         for [security, cash] in
-            component.iter().filter_map(|it| Some(security_and_cash(it.legs.as_slice().try_into().ok()?)))
+            component.iter().filter_map(|it| Some(sort_security_before_cash(it.legs.as_slice().try_into().ok()?)))
         {
-            if !is_currency(&security.asset) && units.get(&security.asset).is_none_or(|unit| unit.rate.is_none()) {
+            if !is_currency(&security.asset)
+                && units.get(&security.asset).is_none_or(|unit| unit.value_per_whole_unit.is_none())
+            {
                 let price = weights.nominal_value(&cash) / minor_units(&security);
-                weights.prices.entry(security.asset).or_insert(price);
+                weights.implied_prices_by_asset.entry(security.asset).or_insert(price);
             }
         }
         let heaviest = component.iter().map(|it| weights.unscaled_weight(it)).fold(f64::MIN_POSITIVE, f64::max);
-        Self { scale_exponent: WEIGHT_BITS - heaviest.log2().ceil(), ..weights }
+        Self { scale_exponent: WEIGHT_PRECISION_BITS - heaviest.log2().ceil(), ..weights }
     }
 
     /// Returns a candidate's integer weight for the solver. The weight is never zero, and may saturate for a candidate
@@ -66,10 +69,11 @@ impl<'a> CandidateWeights<'a> {
 
     fn unscaled_weight(&self, candidate: &NettingCandidate) -> f64 {
         let value = match *candidate.legs.as_slice() {
-            [one, other] => self.nominal_value(&security_and_cash([one, other])[1]),
-            [leg] => {
-                self.prices.get(&leg.asset).map_or_else(|| self.nominal_value(&leg), |price| price * minor_units(&leg))
-            }
+            [one, other] => self.nominal_value(&sort_security_before_cash([one, other])[1]),
+            [leg] => self
+                .implied_prices_by_asset
+                .get(&leg.asset)
+                .map_or_else(|| self.nominal_value(&leg), |price| price * minor_units(&leg)),
             _ => 0.0,
         };
         let waited_seconds = self.now.unix_millis().saturating_sub(candidate.queued_at.unix_millis()) / 1_000;
@@ -78,7 +82,8 @@ impl<'a> CandidateWeights<'a> {
     }
 
     fn nominal_value(&self, leg: &Leg) -> f64 {
-        let UnitValue { decimals, rate } = self.unit_values.get(&leg.asset).copied().unwrap_or_default();
+        let UnitValue { decimals, value_per_whole_unit: rate } =
+            self.unit_values.get(&leg.asset).copied().unwrap_or_default();
         minor_units(leg) * rate.unwrap_or(1.0) / 10_f64.powi(decimals.into())
     }
 }

@@ -20,10 +20,10 @@ const NETTING_CANDIDATES_MAX: usize = 1_024;
 const TRIGGERS_PER_RUN_MAX: usize = 256;
 /// The number of settlements that a netting run samples from the front of an account's queue. The run samples the same
 /// number again from a position that rotates through the queue.
-const QUEUE_SAMPLE_MAX: usize = 16;
+const SETTLEMENTS_PER_QUEUE_SAMPLE_MAX: usize = 16;
 /// If at least this number of settlements was enqueued since the last scheduling step, netting runs before gross
 /// settlement.
-const NEW_SETTLEMENTS_MIN: usize = 16;
+const NEW_SETTLEMENTS_NETTING_THRESHOLD: usize = 16;
 /// Incoming funds pause gross settlement for netting only if at least this number of settlements is unfunded. With
 /// fewer, gross settlement cannot take the funds that a netting cycle needs.
 const COMPETING_SETTLEMENTS_MIN: usize = 3;
@@ -50,7 +50,7 @@ pub(super) struct NettingTriggers {
     pub(super) has_new_balances: bool,
     gross_state: GrossSettlementState,
     /// When new funds last arrived during the current pause of gross settlement.
-    funded_at: Option<Instant>,
+    funds_last_received_at: Option<Instant>,
     /// Until this time, new funds do not pause gross settlement.
     funding_ignored_until: Option<Instant>,
     /// The queue position from which the next netting run samples long queues. It continues where the previous run
@@ -59,7 +59,7 @@ pub(super) struct NettingTriggers {
 }
 
 impl NettingTriggers {
-    pub(super) fn is_gross_paused(&self) -> bool {
+    pub(super) fn is_gross_settlement_paused(&self) -> bool {
         self.gross_state == GrossSettlementState::Paused
     }
 
@@ -71,20 +71,20 @@ impl NettingTriggers {
 
     /// Updates the pause state at the start of a scheduling step, and returns whether gross settlement may run now.
     pub(super) fn begin_scheduling_step(&mut self) -> bool {
-        let is_batch = std::mem::take(&mut self.enqueued_count) >= NEW_SETTLEMENTS_MIN;
+        let is_batch = std::mem::take(&mut self.enqueued_count) >= NEW_SETTLEMENTS_NETTING_THRESHOLD;
         self.has_new_balances = false;
         self.gross_state = match self.gross_state {
             GrossSettlementState::Paused => GrossSettlementState::Paused,
             GrossSettlementState::Running if is_batch => GrossSettlementState::Paused,
             GrossSettlementState::Running | GrossSettlementState::JustResumed => GrossSettlementState::Running,
         };
-        !self.is_gross_paused()
+        !self.is_gross_settlement_paused()
     }
 }
 
 impl FundingQueues {
-    pub(in crate::instructions) fn is_gross_paused(&self) -> bool {
-        self.netting_triggers.is_gross_paused()
+    pub(in crate::instructions) fn is_gross_settlement_paused(&self) -> bool {
+        self.netting_triggers.is_gross_settlement_paused()
     }
 
     pub(in crate::instructions) fn pause_gross_settlement(&mut self) {
@@ -94,27 +94,28 @@ impl FundingQueues {
     }
 
     pub(in crate::instructions) fn resume_gross_settlement(&mut self) {
-        if self.is_gross_paused() {
-            (self.netting_triggers.gross_state, self.netting_triggers.funded_at) =
+        if self.is_gross_settlement_paused() {
+            (self.netting_triggers.gross_state, self.netting_triggers.funds_last_received_at) =
                 (GrossSettlementState::JustResumed, None);
         }
     }
 
     /// Records an incoming payment from outside the queues. If enough settlements are waiting for funds, pauses gross
     /// settlement for netting, because more payments from the same request may follow.
-    pub(in crate::instructions) fn record_funding(&mut self, account: &Account) {
-        let (now, unfunded) = (Instant::now(), self.waiting_settlements.len() - self.awaiting_balance_read.len());
+    pub(in crate::instructions) fn record_incoming_funds(&mut self, account: &Account) {
+        let (now, unfunded) =
+            (Instant::now(), self.waiting_settlements.len() - self.settlements_awaiting_balance_read.len());
         if unfunded >= COMPETING_SETTLEMENTS_MIN
             && self.queue(account).is_some()
             && self.netting_triggers.funding_ignored_until <= Some(now)
         {
             self.pause_gross_settlement();
-            self.netting_triggers.funded_at = self.is_gross_paused().then_some(now);
+            self.netting_triggers.funds_last_received_at = self.is_gross_settlement_paused().then_some(now);
         }
     }
 
-    pub(in crate::instructions) const fn funded_at(&self) -> Option<Instant> {
-        self.netting_triggers.funded_at
+    pub(in crate::instructions) const fn funds_last_received_at(&self) -> Option<Instant> {
+        self.netting_triggers.funds_last_received_at
     }
 
     /// Stops new funds from pausing gross settlement until `time`, so that a stream of payments cannot delay it
@@ -125,7 +126,7 @@ impl FundingQueues {
 
     /// Whether netting has new work to examine.
     pub(in crate::instructions) fn has_netting_work(&self) -> bool {
-        self.is_gross_paused()
+        self.is_gross_settlement_paused()
             || (self.waiting_settlements.len() > 1
                 && !(self.netting_triggers.unfunded_settlements.is_empty()
                     && self.netting_triggers.funded_accounts.is_empty()))
@@ -144,12 +145,18 @@ impl FundingQueues {
     /// Whether the payers' balances have been read for all newly enqueued settlements. Only the first
     /// `NETTING_CANDIDATES_MAX` settlements are checked.
     pub(in crate::instructions) fn has_balances_for_new_settlements(&self) -> bool {
-        self.awaiting_balance_read.iter().take(NETTING_CANDIDATES_MAX).all(|rank| self.has_fresh_balances(*rank))
+        self.settlements_awaiting_balance_read
+            .iter()
+            .take(NETTING_CANDIDATES_MAX)
+            .all(|rank| self.has_fresh_balances(*rank))
     }
 
     /// Returns the settlement that has reserved funds in `account`, and the amount left for other settlements.
-    pub(in crate::instructions) fn reservation(&self, account: &Account) -> Option<(QueueRank, i128)> {
-        let holder = self.queue(account).and_then(|queue| Some(queue.reservation?.0));
+    pub(in crate::instructions) fn reservation_holder_and_remainder(
+        &self,
+        account: &Account,
+    ) -> Option<(QueueRank, i128)> {
+        let holder = self.queue(account).and_then(|queue| Some(queue.reservation_holder_and_remainder?.0));
         Some((holder.into_iter().chain(self.first_earmark(account)).min()?, self.usable_funds(account, LAST_RANK)))
     }
 
@@ -159,23 +166,29 @@ impl FundingQueues {
         &self,
         proceeds: impl Fn(QueueRank) -> Vec<Account>,
     ) -> NettingSelection {
-        let (triggers, is_paused) = (&self.netting_triggers, self.is_gross_paused());
+        let (triggers, is_paused) = (&self.netting_triggers, self.is_gross_settlement_paused());
         let is_candidate =
             |rank: &QueueRank| if is_paused { self.has_fresh_balances(*rank) } else { self.is_unfunded(*rank) };
         if self.waiting_settlements.len() <= NETTING_CANDIDATES_MAX {
             let ranks = self.waiting_settlements.keys().copied().filter(is_candidate).collect();
-            return NettingSelection { ranks, covered_triggers_max: usize::MAX, sample_cursor: triggers.sample_cursor };
+            return NettingSelection {
+                ranks,
+                triggers_to_consume_max: usize::MAX,
+                sample_cursor: triggers.sample_cursor,
+            };
         }
-        let arrivals = self.awaiting_balance_read.iter().take(if is_paused { NETTING_CANDIDATES_MAX } else { 0 });
+        let arrivals =
+            self.settlements_awaiting_balance_read.iter().take(if is_paused { NETTING_CANDIDATES_MAX } else { 0 });
         let newest = triggers.unfunded_settlements.iter().rev().take(TRIGGERS_PER_RUN_MAX).map(|(_, rank)| rank);
         let mut next: VecDeque<QueueRank> = newest.chain(arrivals).copied().collect();
         let mut accounts: Vec<Account> = triggers.funded_accounts.iter().take(TRIGGERS_PER_RUN_MAX).copied().collect();
         let (mut ranks, mut followed, mut cursor) = (BTreeSet::new(), BTreeSet::new(), None);
         while ranks.len() < NETTING_CANDIDATES_MAX {
             for queue in accounts.drain(..).filter(|it| followed.insert(*it)).filter_map(|it| self.queue(&it)) {
-                let from_cursor = queue.by_rank.range(triggers.sample_cursor..).take(QUEUE_SAMPLE_MAX);
-                cursor = cursor.max(from_cursor.clone().nth(QUEUE_SAMPLE_MAX - 1).copied());
-                next.extend(queue.by_rank.iter().take(QUEUE_SAMPLE_MAX).chain(from_cursor));
+                let from_cursor =
+                    queue.settlements_by_rank.range(triggers.sample_cursor..).take(SETTLEMENTS_PER_QUEUE_SAMPLE_MAX);
+                cursor = cursor.max(from_cursor.clone().nth(SETTLEMENTS_PER_QUEUE_SAMPLE_MAX - 1).copied());
+                next.extend(queue.settlements_by_rank.iter().take(SETTLEMENTS_PER_QUEUE_SAMPLE_MAX).chain(from_cursor));
             }
             let Some(rank) = next.pop_front() else { break };
             if is_candidate(&rank) && ranks.insert(rank) {
@@ -184,7 +197,7 @@ impl FundingQueues {
         }
         NettingSelection {
             ranks: ranks.into_iter().collect(),
-            covered_triggers_max: TRIGGERS_PER_RUN_MAX,
+            triggers_to_consume_max: TRIGGERS_PER_RUN_MAX,
             sample_cursor: cursor.unwrap_or_default(),
         }
     }
@@ -192,9 +205,9 @@ impl FundingQueues {
     /// Clears the netting triggers (newly unfunded settlements and newly funded accounts) that `selection` has covered.
     pub(in crate::instructions) fn consume_netting_triggers(&mut self, selection: &NettingSelection) {
         let triggers = &mut self.netting_triggers;
-        (0..selection.covered_triggers_max.min(triggers.unfunded_settlements.len()))
+        (0..selection.triggers_to_consume_max.min(triggers.unfunded_settlements.len()))
             .for_each(|_| _ = triggers.unfunded_settlements.pop_last());
-        (0..selection.covered_triggers_max.min(triggers.funded_accounts.len()))
+        (0..selection.triggers_to_consume_max.min(triggers.funded_accounts.len()))
             .for_each(|_| _ = triggers.funded_accounts.pop_first());
         triggers.sample_cursor = selection.sample_cursor;
     }
@@ -204,6 +217,6 @@ impl FundingQueues {
 pub(in crate::instructions) struct NettingSelection {
     pub(in crate::instructions) ranks: Vec<QueueRank>,
     /// The maximum number of newly unfunded settlements, and of newly funded accounts, that this selection has covered.
-    covered_triggers_max: usize,
+    triggers_to_consume_max: usize,
     sample_cursor: QueueRank,
 }

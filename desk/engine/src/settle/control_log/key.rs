@@ -5,7 +5,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::identifier::canonical_bytes;
 use ledger::{NoteId, SettlementReference};
 
-use crate::model::control::{ControlChain, ControlState};
+use crate::model::control::{ControlChain, SettlementControlState};
 use crate::model::marker::{CONTENT_BYTES_PER_REFERENCE, MARKER_NAME_BYTES, MARKER_PREFIX, marker_reference};
 
 const FORMAT_VERSION: u8 = 1;
@@ -19,10 +19,10 @@ pub(crate) struct MarkerContent {
     /// The id of the reference whose holds, approval and cancellation are recorded.
     pub(crate) reference_id: NoteId,
     pub(crate) revision: u64,
-    pub(crate) control: ControlState,
+    pub(crate) control_state: SettlementControlState,
     /// The journal position of the newest record for this reference that the writing desk had seen. Release 0.3.0
     /// ignores this field, and writes padding instead.
-    pub(crate) last_seen_position: Option<u64>,
+    pub(crate) last_seen_journal_position: Option<u64>,
 }
 
 impl MarkerContent {
@@ -32,9 +32,14 @@ impl MarkerContent {
         chain: &ControlChain,
         subject: NoteId,
         revision: u64,
-        control: ControlState,
+        control: SettlementControlState,
     ) -> Self {
-        Self { reference_id: subject, revision, control, last_seen_position: Some(chain.newest_position) }
+        Self {
+            reference_id: subject,
+            revision,
+            control_state: control,
+            last_seen_journal_position: Some(chain.newest_journal_position),
+        }
     }
 }
 
@@ -48,14 +53,14 @@ impl std::fmt::Debug for MarkerKey {
 }
 
 impl MarkerKey {
-    /// Derives the lookup name of the on-ledger record with sequence number `number` (from 0) for the reference
-    /// `subject`. Without the key, names cannot be predicted or linked.
-    pub(super) fn derive_name(&self, subject: &NoteId, number: u64) -> [u8; MARKER_NAME_BYTES] {
+    /// Derives the lookup name of the on-ledger record with sequence number `sequence_number` (from 0) for the
+    /// reference `subject`. Without the key, names cannot be predicted or linked.
+    pub(super) fn derive_marker_name(&self, subject: &NoteId, sequence_number: u64) -> [u8; MARKER_NAME_BYTES] {
         let mut name = [0; MARKER_NAME_BYTES];
         blake3::Hasher::new_keyed(&self.0)
             .update(b"name")
             .update(subject.as_bytes())
-            .update(&number.to_le_bytes())
+            .update(&sequence_number.to_le_bytes())
             .finalize_xof()
             .fill(&mut name);
         name
@@ -65,7 +70,7 @@ impl MarkerKey {
     /// the random nonce of the terms that carry the references.
     pub(super) fn encrypt(&self, number: u64, nonce: u64, content: &MarkerContent) -> Vec<SettlementReference> {
         let (name, mut bytes) = (
-            marker_reference(&self.derive_name(&content.reference_id, number)),
+            marker_reference(&self.derive_marker_name(&content.reference_id, number)),
             canonical_bytes(&(FORMAT_VERSION, content)),
         );
         bytes.resize(bytes.len().next_multiple_of(PADDING_BLOCK_BYTES), 0);
@@ -84,8 +89,8 @@ impl MarkerKey {
         let digits = references.map(|it| it.as_str().strip_prefix(MARKER_PREFIX)).collect::<Option<String>>()?;
         let mut bytes = hex::decode(digits).ok()?;
         self.apply_keystream(name, nonce, &mut bytes);
-        // Append a zero byte, so that `last_seen_position` decodes as `None` if content from an older release fills its
-        // last block exactly.
+        // Append a zero byte, so that `last_seen_journal_position` decodes as `None` if content from an older release
+        // fills its last block exactly.
         bytes.push(0);
         MarkerContent::deserialize(&mut bytes.strip_prefix(&[FORMAT_VERSION])?).ok()
     }
@@ -115,20 +120,26 @@ mod tests {
     /// other's holds and cancellations.
     #[tokio::test]
     async fn marker_keys_names_and_encoding_are_stable() {
-        let key = MarkerKey(LocalLedger::new("desk").client().marker_secret(&Key::from_seed([1; 32])).await.unwrap());
-        let control = ControlState {
+        let key = MarkerKey(
+            LocalLedger::new("desk").client().derive_stop_marker_secret(&Key::from_seed([1; 32])).await.unwrap(),
+        );
+        let control = SettlementControlState {
             cancelled_by: Some("a".to_owned()),
-            holds: [(HoldPrivilege::Desk, Hold { placed_by: "b".to_owned(), source: HoldSource::File })].into(),
-            terms: Some(PermittedTerms {
+            holds: [(HoldPrivilege::Desk, Hold { placed_by: "b".to_owned(), source: HoldSource::TradeFile })].into(),
+            permitted_terms: Some(PermittedTerms {
                 amendment_count: 2,
                 digest: [3; 32],
                 approval: ApprovalStatus::Pending,
                 authors: vec!["c".to_owned()],
             }),
         };
-        let content =
-            MarkerContent { reference_id: NoteId::from_bytes([4; 32]), revision: 5, control, last_seen_position: None };
-        let with_position = MarkerContent { last_seen_position: Some(8), ..content.clone() };
+        let content = MarkerContent {
+            reference_id: NoteId::from_bytes([4; 32]),
+            revision: 5,
+            control_state: control,
+            last_seen_journal_position: None,
+        };
+        let with_position = MarkerContent { last_seen_journal_position: Some(8), ..content.clone() };
         assert_eq!(key.decrypt(7, key.encrypt(6, 7, &with_position).iter()), Some(with_position));
         let sealed = key.encrypt(6, 7, &content);
         assert_eq!(key.decrypt(7, sealed.iter()), Some(content));

@@ -32,7 +32,7 @@ pub(super) struct ControlMarkerSearch {
     index: tokio::sync::Mutex<MarkerNumberIndex>,
     /// The ledger searches that found no later hold or cancellation record, cached so that they are not repeated. Each
     /// entry is `(reference id, sequence number searched after, batch up to which the result is valid)`.
-    cached_misses: Mutex<BTreeSet<(NoteId, u64, u64)>>,
+    searches_without_match: Mutex<BTreeSet<(NoteId, u64, u64)>>,
 }
 
 #[derive(Debug, Default)]
@@ -58,8 +58,8 @@ impl ControlLog {
         if gaps().all(|gap| gap.from.batch >= retained_from) {
             return Ok(None);
         }
-        let search = Arc::clone(self.marker_searches.lock().entry(party).or_default());
-        let misses = || search.cached_misses.lock();
+        let search = Arc::clone(self.marker_searches_by_party.lock().entry(party).or_default());
+        let misses = || search.searches_without_match.lock();
         let gaps_end = gaps().map(|gap| gap.until.batch).max().unwrap_or_default();
         if gaps_end >= retained_from && !misses().contains(&(subject, missing, gaps_end)) {
             if let Some(number) = self.find_next_marker_on_ledger(party, subject, missing).await? {
@@ -86,7 +86,7 @@ impl ControlLog {
         let probe = |number| async move {
             let status = self
                 .lookup
-                .fetch_status_from_any_node(party, &marker_reference(&key.derive_name(&subject, number)))
+                .fetch_status_from_any_node(party, &marker_reference(&key.derive_marker_name(&subject, number)))
                 .await;
             status.map(|status| status.found.map(|_| number))
         };
@@ -100,7 +100,7 @@ impl ControlLog {
         while let Some(name) = self.journal.marker_index().nth_marker_name(&party, index.indexed_count) {
             let record = self.journal.find_by_reference(party, &marker_reference(&name)).await?;
             if let Some(subject) = record.and_then(|record| decrypt_marker(&key, &record)).map(|it| it.reference_id) {
-                let number = (0..MARKER_NUMBER_MAX).find(|number| key.derive_name(&subject, *number) == name);
+                let number = (0..MARKER_NUMBER_MAX).find(|number| key.derive_marker_name(&subject, *number) == name);
                 index.marker_numbers.extend(number.map(|number| (subject, number)));
             }
             index.indexed_count += 1;

@@ -8,7 +8,7 @@ use client::strategy::Unsettled;
 use ledger::{AssetType, EventKind, Leg, Party, Quantity, SettlementReference, TermsId};
 use proto::{Problem, ProblemKind};
 
-use super::{DryRunRequest, DryRunService, DryRunView, InstructionWithRecords};
+use super::{DryRunRequest, DryRunService, DryRunView, InstructionWithSettlementRecords};
 use crate::base::error::EngineError;
 use crate::model::record::SettlementRecord;
 use crate::settle::ordering::OrderingKey;
@@ -17,29 +17,29 @@ use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, chec
 use crate::settle::swap::DeskSwap;
 
 /// The maximum number of references and proposals that one dry run tracks. Each takes a few hundred bytes.
-const ENTRIES_MAX: usize = 200_000;
-const EARLIER_FUNDS_WARNING: &str = "this instruction needs funds from earlier instructions in the request, which run concurrently: send it after \
+const REFERENCES_AND_PROPOSALS_MAX: usize = 200_000;
+const FUNDING_DEPENDENCY_WARNING: &str = "this instruction needs funds from earlier instructions in the request, which run concurrently: send it after \
      they have settled";
 
 #[derive(Debug, Default)]
 pub(super) struct DryRunForecast {
     /// The references used so far in the dry run, each with its instruction's index and ledger operation.
-    references: BTreeMap<OrderingKey, (usize, LedgerAction)>,
+    instructions_by_reference: BTreeMap<OrderingKey, (usize, LedgerAction)>,
     swaps: BTreeMap<TermsId, PredictedSwap>,
     /// Each party's free balances, read from the ledger when the party first had to pay.
-    balances: BTreeMap<Party, BTreeMap<AssetType, i128>>,
+    opening_balances_by_party: BTreeMap<Party, BTreeMap<AssetType, i128>>,
     /// The amounts that each party has paid and received in the dry run, as `[paid, received]`.
-    paid_and_received: BTreeMap<(Party, AssetType), [i128; 2]>,
+    paid_and_received_by_account: BTreeMap<(Party, AssetType), [i128; 2]>,
 }
 
 #[derive(Debug, Clone)]
 struct PredictedSwap {
     legs: Vec<Leg>,
     /// The legs whose funds are locked in an allocation, as `(leg index, whether the allocation is unexpired)`.
-    locked_legs: Vec<(u16, bool)>,
+    locked_legs_with_validity: Vec<(u16, bool)>,
     /// The event that would close the swap (settlement, rejection or withdrawal), and the index of the instruction that
     /// causes it. `None` while the swap would stay open.
-    final_event: Option<(EventKind, usize)>,
+    closing_event_and_instruction_index: Option<(EventKind, usize)>,
 }
 
 /// The predicted effect of one instruction.
@@ -57,24 +57,24 @@ struct PredictedEffect {
 impl DryRunForecast {
     /// Applies an instruction to the dry run's predicted state and returns its preview. Changes nothing if the
     /// instruction would fail.
-    pub(super) async fn add(
+    pub(super) async fn apply_instruction(
         &mut self,
         request: &DryRunRequest,
         index: usize,
-        findings: InstructionWithRecords,
+        findings: InstructionWithSettlementRecords,
     ) -> Result<DryRunView, EngineError> {
-        let (desk, InstructionWithRecords { party, operation, existing_settlement, proposal }) =
+        let (desk, InstructionWithSettlementRecords { party, operation, existing_settlement, proposal }) =
             (&*request.service, findings);
-        if self.references.len() + self.swaps.len() >= ENTRIES_MAX {
+        if self.instructions_by_reference.len() + self.swaps.len() >= REFERENCES_AND_PROPOSALS_MAX {
             let message = format!(
-                "the instruction was not checked: a dry run is limited to {ENTRIES_MAX} references and proposals"
+                "the instruction was not checked: a dry run is limited to {REFERENCES_AND_PROPOSALS_MAX} references and proposals"
             );
             return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
         }
         match operation {
-            DeskOperation::WithReference(reference, action) => {
+            DeskOperation::ActionWithReference(reference, action) => {
                 if let Some((summary, terms)) =
-                    self.find_repeat(&party, &reference, &action, existing_settlement.as_ref())?
+                    self.find_repeated_instruction(&party, &reference, &action, existing_settlement.as_ref())?
                 {
                     return Ok(dry_run_view(Some(&reference), terms, summary, true));
                 }
@@ -86,15 +86,20 @@ impl DryRunForecast {
                 }
                 let view = self.apply_effect(desk, party, step, Some(&reference)).await?;
                 if let LedgerAction::Swap(swap) = &action {
-                    self.references.extend(ordering_keys(swap).map(|key| (key, (index, action.clone()))));
+                    self.instructions_by_reference
+                        .extend(ordering_keys(swap).map(|key| (key, (index, action.clone()))));
                 }
-                self.references.insert(OrderingKey::from_reference(&party, reference.as_str()), (index, action));
+                self.instructions_by_reference
+                    .insert(OrderingKey::from_reference(&party, reference.as_str()), (index, action));
                 Ok(view)
             }
             DeskOperation::Cancel(kind, name) => {
                 let terms = self.resolve_terms(&name).map_or_else(|| proposal_terms_id(&proposal), Ok)?;
                 let has_ended = match self.swaps.get(&terms) {
-                    Some(swap) => swap.final_event.is_some_and(|(end, _)| end == kind) && swap.involves(&party),
+                    Some(swap) => {
+                        swap.closing_event_and_instruction_index.is_some_and(|(end, _)| end == kind)
+                            && swap.involves(&party)
+                    }
                     None => proposal.as_ref().is_ok_and(|record| is_cancellation_complete(record, &party, kind)),
                 };
                 if has_ended {
@@ -113,7 +118,7 @@ impl DryRunForecast {
 
     /// If the instruction repeats an existing settlement or an earlier instruction in the dry run, returns a summary
     /// for the preview and the terms id. Fails if the reference was used with different details.
-    fn find_repeat(
+    fn find_repeated_instruction(
         &self,
         party: &Party,
         reference: &SettlementReference,
@@ -124,13 +129,14 @@ impl DryRunForecast {
             check_record_matches_action(record, party, reference, action)?;
             return Ok(Some((
                 format!("the instruction was already executed, and is {}", record.status().name()),
-                record.terms,
+                record.terms_id,
             )));
         }
         if let LedgerAction::Swap(swap) = action {
             return self.find_repeated_swap(swap);
         }
-        let Some((index, earlier)) = self.references.get(&OrderingKey::from_reference(party, reference.as_str()))
+        let Some((index, earlier)) =
+            self.instructions_by_reference.get(&OrderingKey::from_reference(party, reference.as_str()))
         else {
             return Ok(None);
         };
@@ -154,11 +160,11 @@ impl DryRunForecast {
     /// Checks whether an earlier swap or accepted proposal in the dry run already settles the same legs under the same
     /// references. If so, returns a summary for the preview and the terms id.
     fn find_repeated_swap(&self, swap: &DeskSwap) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
-        let uses: Vec<_> = ordering_keys(swap).map(|key| self.references.get(&key)).collect();
+        let uses: Vec<_> = ordering_keys(swap).map(|key| self.instructions_by_reference.get(&key)).collect();
         let Some((index, earlier)) = uses.iter().flatten().next() else { return Ok(None) };
         let terms = terms_id_of(earlier);
         let has_settled = terms.and_then(|terms| self.swaps.get(&terms)).is_some_and(|it| {
-            matches!(it.final_event, Some((EventKind::Settled, _)))
+            matches!(it.closing_event_and_instruction_index, Some((EventKind::Settled, _)))
                 && it.legs.len() == swap.terms.legs.len()
                 && swap.terms.legs.iter().all(|leg| it.legs.contains(leg))
         });
@@ -191,8 +197,14 @@ impl DryRunForecast {
                 let own_legs = (0..).zip(&terms.legs).filter(|(_, leg)| leg.payer == party);
                 let (locked, paid) = own_legs.map(|(number, leg)| ((number, true), *leg)).unzip();
                 let legs = terms.legs.clone();
-                let swap =
-                    Some((terms.id(), PredictedSwap { legs: legs.clone(), locked_legs: locked, final_event: None }));
+                let swap = Some((
+                    terms.id(),
+                    PredictedSwap {
+                        legs: legs.clone(),
+                        locked_legs_with_validity: locked,
+                        closing_event_and_instruction_index: None,
+                    },
+                ));
                 PredictedEffect {
                     summary_verb: "propose",
                     kind: EventKind::Proposed,
@@ -204,8 +216,11 @@ impl DryRunForecast {
             }
             LedgerAction::Swap(swap) => {
                 let (kind, legs) = (EventKind::Settled, swap.terms.legs.clone());
-                let settled_swap =
-                    PredictedSwap { legs: legs.clone(), locked_legs: vec![], final_event: Some((kind, index)) };
+                let settled_swap = PredictedSwap {
+                    legs: legs.clone(),
+                    locked_legs_with_validity: vec![],
+                    closing_event_and_instruction_index: Some((kind, index)),
+                };
                 let (paid, received) = (legs.clone(), legs.iter().map(|leg| (leg.receiver, *leg)).collect());
                 PredictedEffect {
                     summary_verb: "swap",
@@ -227,9 +242,9 @@ impl DryRunForecast {
     fn resolve_terms(&self, locator: &ProposalLocator) -> Option<TermsId> {
         match locator {
             ProposalLocator::Terms(terms) => Some(*terms),
-            ProposalLocator::Reference(party, reference) => {
-                terms_id_of(&self.references.get(&OrderingKey::from_reference(party, reference.as_str()))?.1)
-            }
+            ProposalLocator::Reference(party, reference) => terms_id_of(
+                &self.instructions_by_reference.get(&OrderingKey::from_reference(party, reference.as_str()))?.1,
+            ),
         }
     }
 
@@ -244,7 +259,7 @@ impl DryRunForecast {
             Some(swap) if !swap.involves(party) => {
                 Err(Problem::bad_request("party", "is not a party to these terms").into())
             }
-            Some(PredictedSwap { final_event: Some((_, index)), .. }) => {
+            Some(PredictedSwap { closing_event_and_instruction_index: Some((_, index)), .. }) => {
                 Err(EngineError::ProposalEnded(format!("instruction {index} ends the proposal")))
             }
             Some(swap) => Ok(swap.clone()),
@@ -252,7 +267,11 @@ impl DryRunForecast {
                 let (record, now) = (proposal?, desk.client.now());
                 check_proposal_open(&record, party)?;
                 let locked = record.allocations.iter().map(|(_, locked)| (locked.leg, now < locked.expires_at));
-                Ok(PredictedSwap { locked_legs: locked.collect(), legs: record.legs, final_event: None })
+                Ok(PredictedSwap {
+                    locked_legs_with_validity: locked.collect(),
+                    legs: record.legs,
+                    closing_event_and_instruction_index: None,
+                })
             }
         }
     }
@@ -270,14 +289,14 @@ impl DryRunForecast {
             (desk.names.address_book().party_text(&party), desk.presenter.legs_text(&step.legs, step.kind).await?);
         let paid = step.debited_legs.iter().map(|leg| (0, leg.payer, leg));
         for (side, party, leg) in paid.chain(step.credited_legs.iter().map(|(party, leg)| (1, *party, leg))) {
-            let sum = &mut self.paid_and_received.entry((party, leg.asset)).or_default()[side];
+            let sum = &mut self.paid_and_received_by_account.entry((party, leg.asset)).or_default()[side];
             *sum = sum.saturating_add(leg.quantity.minor_units());
         }
         let terms = step.swap.as_ref().map(|(terms, _)| *terms);
         self.swaps.extend(step.swap);
         let view = dry_run_view(reference, terms, format!("{name} would {}: {legs}", step.summary_verb), false);
         Ok(DryRunView {
-            warnings: Vec::from_iter(needs_earlier_funds.then(|| EARLIER_FUNDS_WARNING.to_owned())),
+            warnings: Vec::from_iter(needs_earlier_funds.then(|| FUNDING_DEPENDENCY_WARNING.to_owned())),
             ..view
         })
     }
@@ -288,7 +307,7 @@ impl DryRunForecast {
         let mut needs_earlier_funds = false;
         for Leg { asset, payer, .. } in paid {
             let party = *payer;
-            let balances = match self.balances.entry(party) {
+            let balances = match self.opening_balances_by_party.entry(party) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(unknown) => {
                     let sums = desk.holdings.balances(&party).await?.into_iter();
@@ -298,7 +317,8 @@ impl DryRunForecast {
                     unknown.insert(free.collect())
                 }
             };
-            let [spent, received] = self.paid_and_received.get(&(party, *asset)).copied().unwrap_or_default();
+            let [spent, received] =
+                self.paid_and_received_by_account.get(&(party, *asset)).copied().unwrap_or_default();
             let remaining = balances.get(asset).copied().unwrap_or(0).saturating_sub(spent);
             let legs = paid.iter().filter(|leg| leg.asset == *asset && leg.payer == party);
             let required_units = legs.fold(0_i128, |sum, leg| sum.saturating_add(leg.quantity.minor_units()));
@@ -311,7 +331,11 @@ impl DryRunForecast {
                     true => desk.presenter.unsettled_error(shortage, &[*asset]).await,
                     false => {
                         desk.presenter
-                            .payer_error(&desk.names.address_book().party_text(&party), shortage, &[*asset])
+                            .unsettled_error_for_payer(
+                                &desk.names.address_book().party_text(&party),
+                                shortage,
+                                &[*asset],
+                            )
                             .await
                     }
                 });
@@ -329,17 +353,22 @@ impl PredictedSwap {
 
     fn accept(self, party: Party, terms: TermsId, index: usize) -> Result<PredictedEffect, EngineError> {
         let mut paid = Vec::new();
-        for (number, leg) in (0..).zip(&self.legs).filter(|(number, _)| !self.locked_legs.contains(&(*number, true))) {
+        for (number, leg) in
+            (0..).zip(&self.legs).filter(|(number, _)| !self.locked_legs_with_validity.contains(&(*number, true)))
+        {
             if leg.payer == party {
                 paid.push(*leg);
-            } else if self.locked_legs.contains(&(number, false)) {
+            } else if self.locked_legs_with_validity.contains(&(number, false)) {
                 return Err(EngineError::ProposalEnded(format!("the proposal with terms {terms} has expired")));
             } else {
                 return Err(Unsettled::Unfunded { leg: number, payer: leg.payer }.into());
             }
         }
         let (kind, received) = (EventKind::Settled, self.legs.iter().map(|leg| (leg.receiver, *leg)).collect());
-        let (legs, swap) = (self.legs.clone(), Some((terms, Self { final_event: Some((kind, index)), ..self })));
+        let (legs, swap) = (
+            self.legs.clone(),
+            Some((terms, Self { closing_event_and_instruction_index: Some((kind, index)), ..self })),
+        );
         Ok(PredictedEffect { summary_verb: "accept", kind, legs, debited_legs: paid, credited_legs: received, swap })
     }
 
@@ -351,7 +380,7 @@ impl PredictedSwap {
         index: usize,
     ) -> Result<PredictedEffect, EngineError> {
         let (mut locked, mut received) = (Vec::new(), Vec::new());
-        for (number, can_settle) in self.locked_legs {
+        for (number, can_settle) in self.locked_legs_with_validity {
             match self.legs.get(usize::from(number)).filter(|leg| kind == EventKind::Rejected || leg.payer == party) {
                 Some(leg) => received.push((leg.payer, *leg)),
                 None => locked.push((number, can_settle)),
@@ -364,7 +393,14 @@ impl PredictedSwap {
             locked.is_empty().then_some((kind, index)),
             if kind == EventKind::Rejected { "reject" } else { "withdraw" },
         );
-        let swap = Some((terms, Self { legs: self.legs.clone(), locked_legs: locked, final_event: end }));
+        let swap = Some((
+            terms,
+            Self {
+                legs: self.legs.clone(),
+                locked_legs_with_validity: locked,
+                closing_event_and_instruction_index: end,
+            },
+        ));
         Ok(PredictedEffect {
             summary_verb: verb,
             kind,
@@ -394,7 +430,7 @@ fn reference_conflict_error(index: usize) -> EngineError {
 }
 
 fn proposal_terms_id(proposal: &Result<SettlementRecord, EngineError>) -> Result<TermsId, EngineError> {
-    Ok(proposal.as_ref().map_err(Clone::clone)?.terms.expect("a proposal has terms"))
+    Ok(proposal.as_ref().map_err(Clone::clone)?.terms_id.expect("a proposal has terms"))
 }
 
 fn dry_run_view(

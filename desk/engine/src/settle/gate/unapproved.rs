@@ -19,16 +19,16 @@ pub(super) struct ApprovalEnforcingCaller {
     pub(super) caller: Arc<dyn Caller>,
     pub(super) gate: Arc<SettlementGate>,
     /// The references under which deliveries are added to the daily totals.
-    pub(super) references: Vec<(Party, NoteId)>,
+    pub(super) delivery_references: Vec<(Party, NoteId)>,
 }
 
 impl Caller for ApprovalEnforcingCaller {
-    fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem> {
-        self.caller.record_start(index, instruction)
+    fn record_instruction_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem> {
+        self.caller.record_instruction_start(index, instruction)
     }
 
-    fn record_change(&self, change: &str, to: serde_json::Value) -> Result<(), Problem> {
-        self.caller.record_change(change, to)
+    fn record_requested_change(&self, change: &str, to: serde_json::Value) -> Result<(), Problem> {
+        self.caller.record_requested_change(change, to)
     }
 
     fn record_refusal(&self, request: &QueuedRequest, error: &EngineError) {
@@ -57,13 +57,18 @@ impl Caller for ApprovalEnforcingCaller {
 
     fn check_may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
         self.caller.check_may_deliver(party, legs)?;
-        let (rules, reference) =
-            (self.gate.rules(), self.references.iter().find(|(owner, _)| owner == party).map(|(_, it)| *it));
+        let (rules, reference) = (
+            self.gate.rules(),
+            self.delivery_references.iter().find(|(owner, _)| owner == party).map(|(_, it)| *it),
+        );
         let mut paid = legs.iter().filter(|leg| leg.payer == *party);
         let cause = if rules.needs_approval(party, legs) {
             "this amount"
-        } else if paid.any(|leg| self.gate.daily_totals.reserve(&rules, Delivery { reference, leg: *leg, date: None }))
-        {
+        } else if paid.any(|leg| {
+            self.gate
+                .daily_totals
+                .reserve_and_check_threshold_exceeded(&rules, Delivery { reference, leg: *leg, date: None })
+        }) {
             "this amount takes the party's total for today above the daily threshold and"
         } else {
             return Ok(());
@@ -76,7 +81,12 @@ impl Caller for ApprovalEnforcingCaller {
         Err(Problem { resource, ..Problem::new(ProblemKind::Forbidden, message) })
     }
 
-    fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>) {
-        self.caller.record_end(index, instruction, result);
+    fn record_instruction_result(
+        &self,
+        index: usize,
+        instruction: &Instruction,
+        result: Result<TransactionId, &EngineError>,
+    ) {
+        self.caller.record_instruction_result(index, instruction, result);
     }
 }

@@ -7,7 +7,7 @@ use client::strategy::{NettingFault, settle_netted};
 use ledger::NoteId;
 
 use super::Settler;
-use crate::base::error::{EngineError, outcome_unknown};
+use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::model::record::SettlementRecord;
 
 /// The reason that a set of trades could not be netted.
@@ -43,7 +43,7 @@ impl Settler {
         // references and references that only look identical.
         for (index, trade) in trades.iter().enumerate() {
             if committer
-                .lookup
+                .settlement_lookup
                 .find_all_for_own_parties(&trade.references)
                 .await
                 .map_err(unattributed_failure)?
@@ -65,10 +65,16 @@ impl Settler {
         committer.wait_until_journalled(settlement.batch, settlement.kept).await;
         let mut records = Vec::with_capacity(all_terms.len());
         for terms in all_terms {
-            let record =
-                committer.journal.find_by_terms(terms).await.map_err(outcome_unknown).map_err(unattributed_failure)?;
+            let record = committer
+                .journal
+                .find_by_terms(terms)
+                .await
+                .map_err(outcome_unknown_error)
+                .map_err(unattributed_failure)?;
             records.push(
-                record.ok_or_else(|| unattributed_failure(outcome_unknown("the settlement is not in the journal")))?,
+                record.ok_or_else(|| {
+                    unattributed_failure(outcome_unknown_error("the settlement is not in the journal"))
+                })?,
             );
         }
         Ok(records)

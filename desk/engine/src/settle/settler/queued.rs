@@ -5,7 +5,7 @@ use client::strategy::Request;
 use ledger::{Allocation, Origin, Party, SettlementReference, Terms};
 
 use super::Settler;
-use crate::base::error::{EngineError, outcome_unknown};
+use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::model::caller::UnrestrictedCaller;
 use crate::model::record::SettlementRecord;
 use crate::settle::proposals::allocation_output;
@@ -38,7 +38,7 @@ impl Settler {
         allocation: &(Origin, Allocation),
     ) -> Result<SettlementRecord, EngineError> {
         let committer = &self.committer;
-        if committer.lookup.find_for_own_party(*party, *party, reference).await?.is_some() {
+        if committer.settlement_lookup.find_for_own_party(*party, *party, reference).await?.is_some() {
             return Err(EngineError::ReferenceTaken("its reference is already in use".to_owned()));
         }
         let request =
@@ -46,7 +46,7 @@ impl Settler {
         committer
             .settle_with_strategy(&UnrestrictedCaller, &self.names.signer(party)?, request, reference, None)
             .await?;
-        let record = committer.journal.find_by_reference(*party, reference).await.map_err(outcome_unknown)?;
-        Ok(record.ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
+        let record = committer.journal.find_by_reference(*party, reference).await.map_err(outcome_unknown_error)?;
+        Ok(record.ok_or_else(|| outcome_unknown_error("the settlement is not in the journal"))?)
     }
 }

@@ -8,7 +8,7 @@ use client::strategy::JointFault;
 use ledger::NoteId;
 
 use super::Committer;
-use crate::base::error::{EngineError, outcome_unknown};
+use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::history::names::NameRegistry;
 use crate::model::caller::Caller;
 use crate::model::record::SettlementRecord;
@@ -29,20 +29,21 @@ impl Committer {
         for lock in &locks {
             guards.push(lock.lock().await);
         }
-        if self.lookup.find_all_for_own_parties(&swap.references).await?.iter().any(Option::is_some) {
+        if self.settlement_lookup.find_all_for_own_parties(&swap.references).await?.iter().any(Option::is_some) {
             // Catch up with the ledger and check the references again, because a proposal may have settled, or a
             // restore from backup may have undone the settlement.
-            Box::pin(self.follower.wait_until_caught_up()).await.map_err(outcome_unknown)?;
-            if let Some(record) =
-                swap.find_existing_settlement(names, self.lookup.find_all_for_own_parties(&swap.references).await?)?
-            {
+            Box::pin(self.follower.wait_until_caught_up()).await.map_err(outcome_unknown_error)?;
+            if let Some(record) = swap.find_existing_settlement(
+                names,
+                self.settlement_lookup.find_all_for_own_parties(&swap.references).await?,
+            )? {
                 return Ok(record);
             }
         }
         match self.commit_swap(names, caller, &signers, swap).await {
             Ok(()) => {
-                let recorded = self.journal.find_by_terms(swap.terms.id()).await.map_err(outcome_unknown)?;
-                Ok(recorded.ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
+                let recorded = self.journal.find_by_terms(swap.terms.id()).await.map_err(outcome_unknown_error)?;
+                Ok(recorded.ok_or_else(|| outcome_unknown_error("the settlement is not in the journal"))?)
             }
             // After a conflict, look up the swap on the ledger, because another desk may have executed it and consumed
             // the funds.
@@ -71,7 +72,7 @@ impl Committer {
                     return Err(reason.into());
                 };
                 let payer = names.address_book().party_text(&leg.payer);
-                Err(Box::pin(self.presenter.payer_error(&payer, reason, &[leg.asset])).await)
+                Err(Box::pin(self.presenter.unsettled_error_for_payer(&payer, reason, &[leg.asset])).await)
             }
         }
     }
@@ -83,7 +84,7 @@ impl Committer {
     ) -> Result<Option<SettlementRecord>, EngineError> {
         let mut records = Vec::new();
         for (party, reference) in &swap.references {
-            records.push(self.lookup.find_on_ledger(*party, reference).await?);
+            records.push(self.settlement_lookup.find_on_ledger(*party, reference).await?);
         }
         swap.find_existing_settlement(names, records)
     }

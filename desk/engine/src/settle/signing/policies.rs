@@ -81,7 +81,7 @@ impl ExternalSigning {
         for (index, entry) in signatures.iter().enumerate() {
             let field = |name: &str| format!("{POLICY_SIGNATURES_FIELD}[{index}].{name}");
             let party = match (&entry.party, signers.as_slice()) {
-                (Some(name), _) => self.decimals_guard.names().party(&field("party"), name)?,
+                (Some(name), _) => self.decimals_guard.names().resolve_party(&field("party"), name)?,
                 (None, [only]) => *only,
                 (None, _) => {
                     return Err(Problem::bad_request(field("party"), "is required for this transaction").into());

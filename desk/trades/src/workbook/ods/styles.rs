@@ -8,7 +8,7 @@ use crate::number;
 use crate::workbook::archive::XmlItem::{Close, Open, Text};
 use crate::workbook::archive::{XmlAttributes, XmlItem};
 use crate::workbook::format::{CODE_BYTES_MAX, NumberFormat};
-use crate::workbook::styles::check_style_count;
+use crate::workbook::styles::check_style_and_format_counts;
 use crate::workbook::too_large_error;
 
 /// The maximum length of an ods style name, in bytes. The limit bounds the memory that styles use.
@@ -19,9 +19,9 @@ const INHERITANCE_DEPTH_MAX: usize = 16;
 #[derive(Default)]
 pub(super) struct OdsStyles {
     /// The names of each cell style's data style (number format) and parent style, keyed by the cell style's name.
-    cell_styles: BTreeMap<String, (Option<String>, Option<String>)>,
+    format_and_parent_by_cell_style: BTreeMap<String, (Option<String>, Option<String>)>,
     /// The format code of each data style. A style that refers to an unknown style is omitted.
-    formats: BTreeMap<String, (String, NumberFormat)>,
+    format_by_data_style: BTreeMap<String, (String, NumberFormat)>,
     current_style: Option<DataStyle>,
 }
 
@@ -30,13 +30,13 @@ pub(super) struct OdsStyles {
 struct DataStyle {
     name: Option<String>,
     is_percentage: bool,
-    /// The format code sections with a condition, such as `[>=0]0.00;`. They precede `code` in the complete format
-    /// code.
+    /// The format code sections with a condition, such as `[>=0]0.00;`. They precede `format_code` in the complete
+    /// format code.
     conditional_sections: String,
-    code: String,
-    /// The offset in `code` at which to insert the next text, while a text element is open.
-    text_offset: Option<usize>,
-    /// The offset in `code` of each integer digit placeholder, from right to left.
+    format_code: String,
+    /// The offset in `format_code` at which to insert the next text, while a text element is open.
+    text_insertion_offset: Option<usize>,
+    /// The offset in `format_code` of each integer digit placeholder, from right to left.
     placeholder_offsets: Vec<usize>,
 }
 
@@ -45,7 +45,7 @@ impl OdsStyles {
         match (item, &mut self.current_style) {
             (Open(b"style", it), _) if it.has_value("family", "table-cell") => {
                 let links = (style_name(it, "data-style-name"), style_name(it, "parent-style-name"));
-                self.cell_styles.extend(style_name(it, "name").map(|name| (name, links)));
+                self.format_and_parent_by_cell_style.extend(style_name(it, "name").map(|name| (name, links)));
             }
             (
                 Open(kind @ (b"number-style" | b"currency-style" | b"percentage-style" | b"text-style"), it),
@@ -58,12 +58,13 @@ impl OdsStyles {
                 });
             }
             (Close(b"number-style" | b"currency-style" | b"percentage-style" | b"text-style"), Some(style)) => {
-                let format = NumberFormat::parse(&format!("{}{}\"\"", style.conditional_sections, style.code));
-                self.formats
-                    .extend(self.current_style.take().and_then(|style| Some((style.name?, (style.code, format)))));
+                let format = NumberFormat::parse(&format!("{}{}\"\"", style.conditional_sections, style.format_code));
+                self.format_by_data_style.extend(
+                    self.current_style.take().and_then(|style| Some((style.name?, (style.format_code, format)))),
+                );
             }
             (Open(b"map", it), Some(style)) => {
-                match it.get("apply-style-name").and_then(|name| self.formats.get(&name)) {
+                match it.get("apply-style-name").and_then(|name| self.format_by_data_style.get(&name)) {
                     Some((code, _)) => {
                         let condition =
                             it.get("condition").unwrap_or_default().replace("value()", "").replace("!=", "<>");
@@ -78,21 +79,21 @@ impl OdsStyles {
         if self
             .current_style
             .as_ref()
-            .is_some_and(|style| style.conditional_sections.len() + style.code.len() > 4 * CODE_BYTES_MAX)
+            .is_some_and(|style| style.conditional_sections.len() + style.format_code.len() > 4 * CODE_BYTES_MAX)
         {
             return Err(too_large_error("a number format is too long"));
         }
         // Divide the format count by four, because an ods file stores each section of a format (up to four) as a
         // separate style.
-        check_style_count(self.cell_styles.len(), self.formats.len() / 4)
+        check_style_and_format_counts(self.format_and_parent_by_cell_style.len(), self.format_by_data_style.len() / 4)
     }
 
     pub(super) fn number_format(&self, cell_style: &str) -> Option<&NumberFormat> {
-        let styles = std::iter::successors(self.cell_styles.get(cell_style), |(_, parent)| {
-            self.cell_styles.get(parent.as_ref()?)
+        let styles = std::iter::successors(self.format_and_parent_by_cell_style.get(cell_style), |(_, parent)| {
+            self.format_and_parent_by_cell_style.get(parent.as_ref()?)
         });
         let name = styles.take(INHERITANCE_DEPTH_MAX).find_map(|(data_style, _)| data_style.as_ref())?;
-        self.formats.get(name).map(|(_, format)| format)
+        self.format_by_data_style.get(name).map(|(_, format)| format)
     }
 }
 
@@ -100,28 +101,28 @@ impl DataStyle {
     fn handle_item(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
         match item {
             Open(b"number", it) => self.append_number_code(it)?,
-            Open(b"scientific-number" | b"fraction", _) => self.code += "0E+0",
-            Open(b"text-content", _) => self.code.push('@'),
-            Open(b"text" | b"currency-symbol", _) => self.text_offset = Some(self.code.len()),
+            Open(b"scientific-number" | b"fraction", _) => self.format_code += "0E+0",
+            Open(b"text-content", _) => self.format_code.push('@'),
+            Open(b"text" | b"currency-symbol", _) => self.text_insertion_offset = Some(self.format_code.len()),
             Open(b"embedded-text", it) => {
                 let position = it.get("position").and_then(|text| text.parse::<usize>().ok()?.checked_sub(1));
-                self.text_offset = Some(
+                self.text_insertion_offset = Some(
                     position
                         .and_then(|position| self.placeholder_offsets.get(position).copied())
-                        .unwrap_or(self.code.len()),
+                        .unwrap_or(self.format_code.len()),
                 );
             }
             Text(text) => {
-                let Some(at) = self.text_offset else { return Ok(()) };
+                let Some(at) = self.text_insertion_offset else { return Ok(()) };
                 let text = escape_literal(text, self.is_percentage);
-                self.code.insert_str(at, &text);
+                self.format_code.insert_str(at, &text);
                 self.placeholder_offsets
                     .iter_mut()
-                    .chain(&mut self.text_offset)
+                    .chain(&mut self.text_insertion_offset)
                     .filter(|it| **it >= at)
                     .for_each(|it| *it += text.len());
             }
-            Open(..) | Close(_) => self.text_offset = None,
+            Open(..) | Close(_) => self.text_insertion_offset = None,
         }
         Ok(())
     }
@@ -137,15 +138,16 @@ impl DataStyle {
         };
         let zeros = count("min-integer-digits")?.unwrap_or(0);
         match count("decimal-places")?.or((zeros > 1).then_some(0)) {
-            None => self.code += "General",
+            None => self.format_code += "General",
             Some(decimals) => {
-                self.code += if number.is_true("grouping") { "#," } else { "" };
+                self.format_code += if number.is_true("grouping") { "#," } else { "" };
                 let placeholders = format!("{:#>INTEGER_PLACEHOLDER_COUNT$}", "0".repeat(zeros));
-                self.placeholder_offsets = (self.code.len()..self.code.len() + placeholders.len()).rev().collect();
-                self.code += &placeholders;
+                self.placeholder_offsets =
+                    (self.format_code.len()..self.format_code.len() + placeholders.len()).rev().collect();
+                self.format_code += &placeholders;
                 match number.get("decimal-replacement").filter(|text| !text.trim().is_empty()) {
-                    Some(dashes) => self.code += &format!(".{}", escape_literal(&dashes, false)),
-                    None if decimals > 0 => self.code += &format!(".{}", "0".repeat(decimals)),
+                    Some(dashes) => self.format_code += &format!(".{}", escape_literal(&dashes, false)),
+                    None if decimals > 0 => self.format_code += &format!(".{}", "0".repeat(decimals)),
                     None => {}
                 }
             }
@@ -153,7 +155,7 @@ impl DataStyle {
         // Translate each factor of 1,000 into a comma. Any other display factor leaves literal digits in the code, so
         // the format is later reported as not understood.
         let factor = number.get("display-factor").unwrap_or_default().replace("000", ",");
-        self.code += &factor.strip_prefix('1').unwrap_or(&factor).replace('0', "\\0");
+        self.format_code += &factor.strip_prefix('1').unwrap_or(&factor).replace('0', "\\0");
         Ok(())
     }
 }
@@ -168,7 +170,7 @@ pub(super) fn infer_format(displayed: &str, stored: Decimal, is_percentage: bool
     let digits = rest.trim_end_matches(|it: char| !it.is_ascii_digit());
     let (before, after) = (&displayed[..displayed.len() - rest.len()], &rest[digits.len()..]);
     let placeholders = |mark| {
-        let text = number::normalise(digits, mark)?;
+        let text = number::normalise_separators(digits, mark)?;
         let decimals = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
         let is_match = Decimal::parse(&text)? == stored.rounded(u32::try_from(decimals).ok()?)?;
         is_match.then(|| text.replace(|it: char| it.is_ascii_digit(), "0"))

@@ -96,7 +96,7 @@ pub(super) async fn run(arguments: ProveArguments) -> anyhow::Result<ExitCode> {
     if let (Some(file), Some(bytes)) = (&arguments.svg, &block) {
         let bytes = bytes.clone();
         let graph = tokio::task::spawn_blocking(move || crate::micro::block_graph(&bytes)).await??;
-        output::write(file, &drawing::render_svg("Block", &graph))?;
+        output::write_report_file(file, &drawing::render_svg("Block", &graph))?;
         eprintln!("Wrote {}", file.display());
     }
     let options = ProveOptions {

@@ -7,7 +7,7 @@ use crate::html::{SCALE_COLUMNS, render_scale_report, scale_cells};
 use crate::scale::{ScaleReport, ScaleRunResult, SweptParameter, offered_rate, plan_runs};
 use ::bench::load::{ArrivalModel, LoadOptions};
 use ::bench::schedule::ArrivalSchedule;
-use ::bench::trade::{SettlementSteps, TradeOptions};
+use ::bench::trade::{TradeOptions, TransactionsPerSettlement};
 use anyhow::Context as _;
 use clap::value_parser;
 
@@ -78,7 +78,7 @@ pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
             node_count: step.node_count,
             validator_count: step.validator_count,
             prover_count: 0,
-            tls: false,
+            uses_tls: false,
             has_governors: false,
             is_private: false,
             cpu_quota_percent: None,
@@ -124,7 +124,7 @@ impl ScaleArguments {
             trade: TradeOptions {
                 pair_count: usize::try_from(pairs)?,
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
-                steps: SettlementSteps::TwoTransactions,
+                transactions_per_settlement: TransactionsPerSettlement::TwoTransactions,
                 has_hot_party: false,
                 policy_algorithm: None,
                 run_id: random_run_id(),
@@ -133,7 +133,7 @@ impl ScaleArguments {
             signs_observed_head: false,
             preloaded_output_count: 0,
             preloaded_policy_count: 0,
-            warm_up: Duration::from_secs(self.warm_up),
+            warm_up_duration: Duration::from_secs(self.warm_up),
             duration,
         })
     }

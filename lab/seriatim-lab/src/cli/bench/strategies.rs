@@ -261,10 +261,10 @@ impl StrategiesArguments {
             node_count: usize::from(self.nodes),
             validator_count: usize::from(self.validators),
             prover_count: 0,
-            name: "bench".to_owned(),
+            ledger_name: "bench".to_owned(),
             prefers_default_ports: false,
             directory: None,
-            tls: false,
+            uses_tls: false,
         };
         eprintln!("Starting {} nodes and {} validators", self.nodes, self.validators);
         let costs = model_processors.map(|model_processors| {
@@ -273,8 +273,8 @@ impl StrategiesArguments {
                 format!("slow-ledger,processors={model_processors},slowdown={}", self.slowdown),
             ]
         });
-        let extra = ExtraArguments { nodes: costs.unwrap_or_default(), ..ExtraArguments::default() };
-        Ok(LocalCluster::start_with(&options, &extra).await?)
+        let extra = ExtraArguments { for_nodes: costs.unwrap_or_default(), ..ExtraArguments::default() };
+        Ok(LocalCluster::start_with_arguments(&options, &extra).await?)
     }
 
     /// Creates the clients and settings for a benchmark on `cluster`. Under a cost model, clients connect only to the

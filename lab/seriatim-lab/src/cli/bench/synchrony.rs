@@ -216,24 +216,24 @@ impl SynchronyArguments {
             node_count: nodes,
             validator_count: validators,
             prover_count: provers,
-            name,
+            ledger_name: name,
             prefers_default_ports: false,
             directory: None,
-            tls: false,
+            uses_tls: false,
         };
         let option = |name: &str, value: Option<String>| {
             value.into_iter().flat_map(|value| [name.to_owned(), value]).collect::<Vec<_>>()
         };
         let extra = ExtraArguments {
             // Disable local validation, so that no bundle bypasses the delayed validators.
-            nodes: [
+            for_nodes: [
                 option("--compute-threads", threads.map(|threads| threads.to_string())),
                 option("--local-validation-bytes", wait_us.map(|_| "0".to_owned())),
             ]
             .concat(),
-            validators: option("--wait-per-transaction-us", wait_us.map(|wait| wait.to_string())),
+            for_validators: option("--wait-per-transaction-us", wait_us.map(|wait| wait.to_string())),
         };
-        let cluster = LocalCluster::start_with(&options, &extra).await?;
+        let cluster = LocalCluster::start_with_arguments(&options, &extra).await?;
         let connect = || Client::builder().endpoints(cluster.endpoints()).connect();
         let testbed = Testbed {
             seller_client: connect()?,

@@ -150,7 +150,7 @@ fn replay_command(arguments: &RunArguments, seed: u64) -> String {
     if arguments.network != NetworkChoice::Auto {
         command.push_str(&format!(" --network {}", live::cli_name(&arguments.network)));
     }
-    command.extend(arguments.topology.flags().map(|(flag, value)| format!(" --{flag} {value}")));
+    command.extend(arguments.topology.command_line_flags().map(|(flag, value)| format!(" --{flag} {value}")));
     let faults: Vec<String> = arguments.faults.iter().map(live::cli_name).collect();
     let workloads: Vec<String> = arguments.workloads.iter().map(live::cli_name).collect();
     for (flag, names) in [("--faults", faults), ("--workloads", workloads)] {

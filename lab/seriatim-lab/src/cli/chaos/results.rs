@@ -23,7 +23,7 @@ pub(super) fn output_directory(chosen: Option<PathBuf>, name: &str) -> anyhow::R
 /// Writes the JSON and HTML reports to `directory`. Also prints the report, even if writing fails.
 pub(super) fn write_and_print(report: &LiveReport, directory: &Path, json: bool) -> anyhow::Result<()> {
     let text = report.to_json();
-    let write_result = output::write(&directory.join("report.json"), &text)
+    let write_result = output::write_report_file(&directory.join("report.json"), &text)
         .and_then(|()| output::write_html(&directory.join("report.html"), &render_html(report)));
     if json {
         println!("{text}");

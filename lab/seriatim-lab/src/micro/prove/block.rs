@@ -91,7 +91,7 @@ pub(super) fn build_evidence(bytes: &[u8]) -> anyhow::Result<BlockEvidence> {
 pub fn block_graph(bytes: &[u8]) -> anyhow::Result<Graph> {
     let FundedReplica { _directory, mut replica, replay, transactions, .. } = fund_replica(bytes)?;
     let claims = BatchClaims::from_record(&replica.submit(&transactions))?;
-    let evidence = collect::chunks_with_limit(&claims, &replay, usize::MAX);
+    let evidence = collect::build_chunks_with_limit(&claims, &replay, usize::MAX);
     let [evidence] = evidence.as_slice() else { anyhow::bail!("the block is not one run of transactions") };
     Graph::from_chunk(evidence)
         .map_err(|finding| anyhow::anyhow!("cannot build a dependency graph from the evidence: {finding}"))

@@ -298,8 +298,8 @@ impl WorkloadGenerator {
                 record,
                 transaction: received,
                 response_stamp: Some(self.next_sequence),
-                inputs_created_at: created_at,
-                selected_inputs: Vec::new(),
+                input_creation_log_positions: created_at,
+                ledger_selected_inputs: Vec::new(),
             });
         }
         self.batch_count += 1;
