@@ -44,7 +44,7 @@ pub(super) struct AccountState {
     pub(super) party_or_key_file_path: OnceLock<PathBuf>,
     /// A client that uses only this party's read credential.
     client: Client,
-    /// The contention strategy that funds the account's writes, or `None` once the connection is closed.
+    /// Selects the positions that pay for the account's transactions. `None` once the connection is closed.
     funding_strategy: Mutex<Option<Arc<Swapper>>>,
     pub(super) reference_queues: ReferenceQueues,
     pub(super) swaps: Mutex<OpenSwaps>,

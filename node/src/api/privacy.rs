@@ -1,5 +1,5 @@
-//! Makes a ledger private, and refuses commands with several signers, which are the only transactions whose outcome
-//! could reveal one party's data to another.
+//! Makes a ledger private. A private ledger refuses commands with several signers, because these commands are the only
+//! transactions whose outcome could reveal one party's data to another.
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;

@@ -151,7 +151,7 @@ impl Account {
         }
     }
 
-    /// The largest free positions that one transaction can merge without an overflow.
+    /// Returns the largest unclaimed positions that one transaction can merge without overflowing their total quantity.
     pub(super) fn mergeable_positions(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
         let mut free = self.wallet.positions(&self.party(), asset);
         free.retain(|position| self.wallet.claim(&[position.id]).is_some());

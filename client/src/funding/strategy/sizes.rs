@@ -15,7 +15,7 @@ const REQUESTS_PER_HISTOGRAM: u64 = 256;
 /// The number of histograms in the sliding window. Together they cover about 2,000 requests, of which 20 are above the
 /// 99th percentile.
 const HISTOGRAMS_MAX: usize = 8;
-/// The number of requests between updates of the percentile estimate.
+/// The number of requests between updates of the estimated 99th percentile of request sizes.
 const REQUESTS_PER_ESTIMATE_UPDATE: u64 = 32;
 /// The precision of the request size histograms, in significant digits.
 const SIGNIFICANT_DIGITS: u8 = 2;

@@ -1,7 +1,8 @@
 //! Frees the blocks of deleted files in small steps. Freeing a large file at once stalls every sync on its file system.
 //!
-//! One thread per process holds each table file and log segment open, so deleting the file only removes its name. The thread then
-//! truncates it step by step. This covers RocksDB's own deletions, and leaves nothing behind after a crash.
+//! A background thread keeps every table file and log segment open, so a deletion only unlinks the file. The thread
+//! then truncates the unlinked file step by step. This also works for files that RocksDB deletes, and leaves nothing
+//! behind after a crash.
 //!
 //! Invariant: a file is truncated only if it has no name, and this process has no other handle to it.
 

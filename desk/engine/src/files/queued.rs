@@ -34,7 +34,7 @@ use crate::model::request::{QueuedChange, QueuedRequest};
 /// The number of lines that are added to the queue as one batch, so that higher-priority lines in the batch settle
 /// first.
 const ADMISSION_BATCH_LINES_MAX: usize = 1_024;
-/// The maximum number of lines whose changes or checks run concurrently.
+/// The maximum number of trade file lines that are processed concurrently.
 const CONCURRENT_LINES_MAX: usize = 256;
 
 /// Whether a file's new lines are queued, and why.
