@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn governance_and_lineage_queries_need_no_envelope() {
         for (body, expected) in
-            [(b"\xffgoverned?\x01".as_slice(), "GovernanceQuery"), (b"\xfflineage?\x01", "RestoreLineage")]
+            [(b"\xffgoverned?\x01".as_slice(), "GovernanceQuery"), (b"\xfflineage?\x01", "RestoreLineageQuery")]
         {
             let request = PeerRequest::decode(Method::Status, &Bytes::from_static(body));
             assert_eq!((format!("{request:?}").as_str(), request.needs_envelope()), (expected, false));
