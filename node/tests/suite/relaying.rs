@@ -41,7 +41,7 @@ async fn a_node_relays_only_writes_and_reads_and_only_between_members() {
     let relay = cluster.node(2).replica();
     let unsealed = relay.handle(Method::Status, relay_request(3, Method::Forward)).await;
     assert!(
-        unsealed.unwrap_err().to_string().contains("greetings"),
+        unsealed.unwrap_err().to_string().contains("handshakes"),
         "without an envelope, it is no relay request"
     );
 }
