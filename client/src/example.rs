@@ -14,7 +14,7 @@ use crate::{Key, KeySigner, sign_policy_change};
 #[derive(Debug)]
 #[expect(missing_docs, reason = "the names of the examples' variables")]
 pub struct Example {
-    pub local_ledger: LocalLedger,
+    pub local: LocalLedger,
     pub ledger: Ledger,
     pub alice: Account,
     pub bob: Account,
@@ -47,7 +47,7 @@ impl Example {
         bob.issue("opening", bob.party(), bond.amount("50")?).await?;
         let purchase = Trade::new(bob.party(), usd.amount("100")?, bond.amount("5")?);
         let sale = Trade::new(alice.party(), bond.amount("5")?, usd.amount("100")?);
-        Ok(Self { local_ledger: local, ledger, alice, bob, usd, bond, purchase, sale })
+        Ok(Self { local, ledger, alice, bob, usd, bond, purchase, sale })
     }
 }
 
