@@ -52,7 +52,7 @@ const _: () = assert!(
 /// closes the connection, to prevent rapid reset attacks (CVE-2023-44487).
 ///
 /// The limit is high because cancelled heartbeats accumulate while a node is stalled, and closing the leader's
-/// connection could abort a snapshot transfer.
+/// connection would fail the other calls on it.
 const ABANDONED_CALLS_MAX: usize = 2_048;
 /// Length of the HTTP/2 preface, with which every connection begins, in bytes (RFC 9113, section 3.4).
 pub(crate) const HTTP2_PREFACE_BYTES: usize = 24;

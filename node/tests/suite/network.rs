@@ -1,14 +1,13 @@
 //! Tests the internal gRPC transport that nodes and validators use, over loopback connections.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Barrier, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use node::grpc;
 use node::network::{GrpcTransport, InternalServer};
-use seams::sync::Mutex;
 use seams::{Address, BoxFuture, CallError, Duplex, Method, Service, Transport};
 use service::connections::LimitedListener;
 use tokio::net::TcpListener;
@@ -117,14 +116,15 @@ async fn a_stream_preserves_message_order_and_closes_in_both_directions() {
     assert!(incoming.recv().await.is_none());
 }
 
-/// A test service that echoes requests. A `Forward` call blocks the server's thread until the channel receives a
-/// message.
-struct BlockingEcho(Mutex<mpsc::Receiver<()>>);
+/// A test service that echoes requests. A `Forward` call stalls the server's thread by waiting twice at the barrier:
+/// first to announce the stall, and then to be released.
+struct BlockingEcho(Arc<Barrier>);
 
 impl Service for BlockingEcho {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         if method == Method::Forward {
-            self.0.lock().recv().unwrap();
+            self.0.wait();
+            self.0.wait();
         }
         Echo.handle(Method::Status, body)
     }
@@ -134,10 +134,10 @@ impl Service for BlockingEcho {
     }
 }
 
-/// Starts a [`BlockingEcho`] server on its own thread, with a node's gRPC settings. Returns its address and a sender
-/// that unblocks a `Forward` call.
-fn serve_on_one_thread() -> (Address, mpsc::Sender<()>) {
-    let (release, released) = mpsc::channel();
+/// Starts a [`BlockingEcho`] server on its own thread, with a node's gRPC settings. Returns its address and barrier.
+fn serve_on_one_thread() -> (Address, Arc<Barrier>) {
+    let stall = Arc::new(Barrier::new(2));
+    let service = Arc::new(BlockingEcho(Arc::clone(&stall)));
     let (address_sender, address_receiver) = mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -145,39 +145,41 @@ fn serve_on_one_thread() -> (Address, mpsc::Sender<()>) {
             let listener = TcpListener::bind(any_port()).await.unwrap();
             address_sender.send(Address::new(listener.local_addr().unwrap().to_string())).unwrap();
             let connections = LimitedListener::new(listener, 10, 1);
-            let routes = grpc::validator_routes(Arc::new(BlockingEcho(Mutex::new(released))));
+            let routes = grpc::validator_routes(service);
             grpc::serve(connections, routes, std::future::pending()).await.unwrap();
         });
     });
-    (address_receiver.recv().unwrap(), release)
+    (address_receiver.recv().unwrap(), stall)
 }
 
 /// Checks that a server does not treat many cancelled calls as an attack. A stalled follower accumulates heartbeats
-/// that the leader cancelled, and must keep the connection open to receive a snapshot over it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// that the leader cancelled, and closing the connection would fail the other calls on it.
+#[tokio::test]
 async fn a_stalled_server_keeps_a_connection_with_many_cancelled_calls() {
-    let (address, release) = serve_on_one_thread();
+    let (address, stall) = serve_on_one_thread();
     let transport = GrpcTransport::default();
-    let Duplex { outgoing, mut incoming } = transport.open(&address, Method::RaftAppend).await.unwrap();
-    outgoing.send(Bytes::from_static(b"before")).await.unwrap();
-    assert_eq!(next_message(&mut incoming).await.1, b"before".as_slice());
-
-    let blocking = tokio::spawn({
+    let in_flight = tokio::spawn({
         let (transport, address) = (transport.clone(), address.clone());
         async move { transport.call(&address, Method::Forward, Bytes::new(), TIMEOUT).await }
     });
+    tokio::task::spawn_blocking({
+        let stall = Arc::clone(&stall);
+        move || stall.wait()
+    })
+    .await
+    .unwrap();
+
+    // The connection is established and the server is stalled. Pausing the clock makes each call time out as soon as it
+    // has been sent, and prevents a slow machine from reaching the keep-alive timeout.
+    tokio::time::pause();
     for _ in 0..200 {
-        let time_limit = Duration::from_millis(5);
-        let response = transport.call(&address, Method::Status, Bytes::new(), time_limit).await;
-        // calls may succeed until the server is blocked
-        assert!(matches!(response, Err(CallError::Timeout) | Ok(_)), "{response:?}");
+        let response = transport.call(&address, Method::Status, Bytes::new(), Duration::from_millis(1)).await;
+        assert_eq!(response, Err(CallError::Timeout));
     }
-    let blocked = transport.call(&address, Method::Status, Bytes::new(), Duration::from_millis(5)).await;
-    assert_eq!(blocked, Err(CallError::Timeout));
-    release.send(()).unwrap();
-    assert_eq!(blocking.await.unwrap(), Ok(Bytes::new()));
-    outgoing.send(Bytes::from_static(b"after")).await.unwrap();
-    assert_eq!(next_message(&mut incoming).await.1, b"after".as_slice());
+    tokio::time::resume();
+
+    stall.wait();
+    assert_eq!(in_flight.await.unwrap(), Ok(Bytes::new()));
 }
 
 /// Receives the next non-empty message. Returns the number of empty messages (progress notices) that preceded it, and
@@ -224,7 +226,7 @@ async fn start_throttled_proxy(to: Address, bytes_max: u64) -> Address {
 /// than both the call timeout and the keep-alive timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_messages_time_out_only_if_the_transfer_stalls() {
-    let ((server, _release), body) = (serve_on_one_thread(), Bytes::from(vec![7; 220_000]));
+    let ((server, _), body) = (serve_on_one_thread(), Bytes::from(vec![7; 220_000]));
     let call = async |bytes_max| {
         let address = start_throttled_proxy(server.clone(), bytes_max).await;
         GrpcTransport::default().call(&address, Method::RaftAppend, body.clone(), Duration::from_secs(4)).await
