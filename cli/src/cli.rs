@@ -90,7 +90,7 @@ enum CliCommand {
     Wallet(Box<wallet::WalletArguments>),
     /// Inspect and administer a cluster
     Admin(admin::AdminArguments),
-    /// Back up continuously: the same as `backup run` and `backup list`
+    /// Back up continuously, list backups, and find transactions in the archive
     #[command(subcommand)]
     Backups(backups::BackupsCommand),
     Restore(restore::RestoreArguments),

@@ -69,7 +69,8 @@ pub(crate) struct ShowArguments {
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
     /// Start from this checkpoint instead of the first batch. Use your own (`verify ledger --save-replay`) or a
-    /// prover's (`curl -o FILE http://PROVER:7680/v1/replay-copy`)
+    /// prover's (`curl -o FILE http://PROVER:7680/v1/replay-copy`, or https with TLS)
+
     #[arg(long, visible_alias = "checkpoint", value_name = "FILE")]
     replay_copy: Option<PathBuf>,
     /// Write the batch, its patterns and the lemmas to this directory in SMT-LIB 2 format
@@ -173,8 +174,9 @@ async fn replay_until_batch(client: &Client, mut replay: Replay, batch: u64) -> 
     {
         bail!(
             "{pruned}, so the replay cannot start at batch {first_batch}. Download a recent \
-             checkpoint with `curl -o checkpoint http://PROVER:7680/v1/replay-copy`, and pass `--replay-copy checkpoint` to \
-             show any later batch. To verify earlier batches, see `seriatim verify ledger --help`"
+             checkpoint with `curl -o checkpoint http://PROVER:7680/v1/replay-copy` (https with TLS), and pass \
+             `--replay-copy checkpoint` to show any later batch. To verify earlier batches, see \
+             `seriatim verify ledger --help`"
         );
     }
     let earlier_batches_result = earlier_batches_result?;
@@ -341,7 +343,7 @@ fn solver_time_summary(solver_results: &[TimedQuery]) -> Option<String> {
     sorted.sort_by_key(|result| result.duration);
     let (middle, slowest) = (sorted.get(sorted.len() / 2)?, sorted.last()?);
     Some(format!(
-        "{} by Z3, median {} us; the slowest took {} us, for pattern {} of {} transactions",
+        "{} by Z3, median {} us; the slowest took {} us, for pattern {} of {} transactions (times include encoding)",
         solver_results.len(),
         query_duration_micros(middle),
         query_duration_micros(slowest),

@@ -49,7 +49,7 @@ Examples:
   seriatim support-bundle --endpoint a:7400 --tls-ca ca.crt --tls-certificate operator.crt \\
       --tls-key operator.key
   seriatim support-bundle --config /etc/seriatim/node.toml --log /var/log/seriatim/node.log \\
-      --http v1:7480,v2:7480
+      --http v1:7580,v2:7580
   # for example from a container
   seriatim support-bundle --out - >bundle.tar.gz
 

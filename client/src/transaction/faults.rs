@@ -13,7 +13,7 @@ use crate::transaction::prepared::SignatureFault;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Shortage {
     /// The owner has insufficient funds, even including those locked in its own open proposals.
-    #[error("400 Insufficient: {wanted} wanted, {free} free, {claimed} claimed")]
+    #[error("400 Insufficient: {wanted} wanted, {free} free, {claimed} claimed (in minor units)")]
     Insufficient {
         /// The quantity that the payment requires.
         wanted: Quantity,
@@ -24,7 +24,9 @@ pub enum Shortage {
     },
     /// The owner has enough funds, but they are reserved for transactions in flight or locked in its own proposals.
     /// Retry once those have finished.
-    #[error("401 Locked: {wanted} wanted, {free} free, {claimed} claimed, {allocated} in open proposals")]
+    #[error(
+        "401 Locked: {wanted} wanted, {free} free, {claimed} claimed, {allocated} in open proposals (in minor units)"
+    )]
     Locked {
         /// The quantity that the payment requires.
         wanted: Quantity,
@@ -37,7 +39,7 @@ pub enum Shortage {
     },
     /// The owner has enough funds, but in positions that are too many or too large for one transaction. See
     /// [`crate::Wallet::prepare_merge`].
-    #[error("402 Fragmented: {wanted} wanted, the largest {inputs_max} positions hold less")]
+    #[error("402 Fragmented: {wanted} wanted, the largest {inputs_max} positions hold less (in minor units)")]
     Fragmented {
         /// The quantity that the payment requires.
         wanted: Quantity,

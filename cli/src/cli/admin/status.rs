@@ -29,7 +29,8 @@ Terms in the output:
   incarnation   identifies the cluster, and changes when a backup is restored
   scrub         the background check of files against their checksums
   epoch         the number of configuration changes
-  keys          validator keys include the nodes' own, which the table omits";
+  keys          validator keys include the nodes' own
+  pruning       the pruning policy; a batch is also retained until its transactions have expired";
 
 pub(super) async fn request_node_status(
     mut admin: AdminConnection,

@@ -26,18 +26,21 @@ use crate::cli::{output, parsers, random_run_id};
 const DEFAULT_TRADING_PAIR_COUNT_BOUNDS: (u32, u32) = (64, 8_192);
 
 const HELP_EXAMPLES: &str = "\
-Without --endpoints, the load runs on a temporary cluster. At the end, the state is audited against every node's history.
+Without --endpoints, the load runs on a temporary cluster. At the end, the state is audited against
+every node's history.
 
-Closed loop (--in-flight): every pair of parties settles again as soon as it has settled. This shows the cluster's capacity.
+Closed loop (--in-flight): every pair of parties settles again as soon as it has settled. This shows
+the cluster's capacity.
 
-Open loop (--rate): settlements are scheduled at a fixed rate, regardless of how fast the cluster responds. Latency is
-measured from the scheduled time, so it includes waiting for an idle pair of parties. This shows the latency that
-users would see. Settlements that cannot start within a second, because no pair is idle or no node accepts them, are
-reported as pushed back.
+Open loop (--rate): settlements are scheduled at a fixed rate, regardless of how fast the cluster
+responds. Latency is measured from the scheduled time, so it includes waiting for an idle pair of
+parties. This shows the latency that users would see. Settlements that cannot start within a second,
+because no pair is idle or no node accepts them, are reported as pushed back.
 
-By default, a settlement takes two transactions: a proposal and its acceptance. With --one-transaction, both parties
-sign a single transaction. They run in the same process, so the time to exchange signatures is not included. With
---settlements-per-tx N, each transaction carries N settlements, and latency is measured per transaction.
+By default, a settlement takes two transactions: a proposal and its acceptance. With
+--one-transaction, both parties sign a single transaction. They run in the same process, so the time
+to exchange signatures is not included. With --settlements-per-tx N, each transaction carries N
+settlements, and latency is measured per transaction.
 
 Examples:
   seriatim bench load --duration 30 --in-flight 256

@@ -120,6 +120,7 @@ async fn invalid_wallet_input_is_refused_with_its_cause() {
         reported.contains(&format!("cannot pay with CASH@{bob}; this party has CASH@{alice}: 400 Insufficient: ")),
         "{reported}"
     );
+    assert!(reported.contains("0 free, 0 claimed (in minor units)"), "{reported}");
     assert!(reported.contains("What to do: Fund the party"), "{reported}");
     let failed = wallets.run_command("bob", &["transfer", &alice, "1", "CASH", "--json"]).await;
     let reported: Value = serde_json::from_str(&stdout_text(&failed)).unwrap();

@@ -8,9 +8,9 @@ use crate::cli::parsers;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Creates a key and a party file next to --key, then replaces the old key on the ledger. The party keeps
-its id and holdings, and you keep using the same --key. If the command is interrupted, run it again.
-See docs/applications/keys.md.")]
+Creates a key and a party file next to --key, then replaces the old key on the ledger. The party
+keeps its id and holdings, and you keep using the same --key. If the command is interrupted, run it
+again. See docs/applications/keys.md.")]
 pub(in crate::cli::wallet) struct RotateArguments {
     /// The new key: a PKCS#11 URI, or a key file, which is created if it is missing [default: NAME.VERSION.key]
     #[arg(long, value_name = "KEY")]
@@ -106,8 +106,9 @@ impl PolicyEdit {
 
 const KEYS_HELP: &str = "\
 A KEY is a key file (`seriatim key --policy FILE` creates one), a PKCS#11 URI, or a public key whose
-holder signs elsewhere (see --prepare). Repeat an option for each key. The keys that you specify replace
-all keys of that role, and roles that you omit stay unchanged. See docs/applications/keys.md.";
+holder signs elsewhere (see --prepare). Repeat an option for each key. The keys that you specify
+replace all keys of that role, and roles that you omit stay unchanged.
+See docs/applications/keys.md.";
 
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 pub(in crate::cli::wallet) struct RoleOptions {
