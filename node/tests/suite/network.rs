@@ -158,10 +158,11 @@ fn serve_on_one_thread() -> (Address, Arc<Barrier>) {
 async fn a_stalled_server_keeps_a_connection_with_many_cancelled_calls() {
     let (address, stall) = serve_on_one_thread();
     let transport = GrpcTransport::default();
-    let in_flight = tokio::spawn({
+    let start_call = |method| {
         let (transport, address) = (transport.clone(), address.clone());
-        async move { transport.call(&address, Method::Forward, Bytes::new(), TIMEOUT).await }
-    });
+        tokio::spawn(async move { transport.call(&address, method, Bytes::new(), TIMEOUT).await })
+    };
+    let stalling_call = start_call(Method::Forward);
     tokio::task::spawn_blocking({
         let stall = Arc::clone(&stall);
         move || stall.wait()
@@ -176,10 +177,14 @@ async fn a_stalled_server_keeps_a_connection_with_many_cancelled_calls() {
         let response = transport.call(&address, Method::Status, Bytes::new(), Duration::from_millis(1)).await;
         assert_eq!(response, Err(CallError::Timeout));
     }
+    // The server reads this call after all the cancelled ones.
+    let last_call = start_call(Method::Status);
+    tokio::time::sleep(Duration::from_millis(1)).await;
     tokio::time::resume();
 
     stall.wait();
-    assert_eq!(in_flight.await.unwrap(), Ok(Bytes::new()));
+    assert_eq!(stalling_call.await.unwrap(), Ok(Bytes::new()));
+    assert_eq!(last_call.await.unwrap(), Ok(Bytes::new()));
 }
 
 /// Receives the next non-empty message. Returns the number of empty messages (progress notices) that preceded it, and
