@@ -69,8 +69,7 @@ pub(crate) struct ShowArguments {
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
     /// Start from this checkpoint instead of the first batch. Use your own (`verify ledger --save-replay`) or a
-    /// prover's (`curl -o FILE http://PROVER:7680/v1/replay-copy`, or https with TLS)
-
+    /// prover's (`curl -f -o FILE http://PROVER:7680/v1/replay-copy`; TLS needs https and --cacert)
     #[arg(long, visible_alias = "checkpoint", value_name = "FILE")]
     replay_copy: Option<PathBuf>,
     /// Write the batch, its patterns and the lemmas to this directory in SMT-LIB 2 format
@@ -174,8 +173,8 @@ async fn replay_until_batch(client: &Client, mut replay: Replay, batch: u64) -> 
     {
         bail!(
             "{pruned}, so the replay cannot start at batch {first_batch}. Download a recent \
-             checkpoint with `curl -o checkpoint http://PROVER:7680/v1/replay-copy` (https with TLS), and pass \
-             `--replay-copy checkpoint` to show any later batch. To verify earlier batches, see \
+             checkpoint with `curl -f -o checkpoint http://PROVER:7680/v1/replay-copy` (TLS needs https and \
+             --cacert), and pass `--replay-copy checkpoint` to show any later batch. To verify earlier batches, see \
              `seriatim verify ledger --help`"
         );
     }

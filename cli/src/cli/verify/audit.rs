@@ -53,9 +53,9 @@ Examples:
 
 By default, the replay starts at the first batch. If the ledger has pruned it, add --archive (see
 docs/runbooks/archive.md). Without an archive, start from a checkpoint, either your own or any
-prover's (`curl -o replay.copy http://prover:7680/v1/replay-copy`, or https with TLS). Attestations
-cover only the parts of the checkpoint that later batches use. The rest is not verified, and without
-provers none of the checkpoint is verified.
+prover's (`curl -f -o replay.copy http://prover:7680/v1/replay-copy`; TLS needs https and --cacert).
+Attestations cover only the parts of the checkpoint that later batches use. The rest is not
+verified, and without provers none of the checkpoint is verified.
 
 Exit codes: 0 all checks passed, 1 a check failed or could not be run.")]
 pub(crate) struct VerifyLedgerArguments {
@@ -242,7 +242,7 @@ fn with_pruning_advice(fault: AuditFault) -> anyhow::Error {
     fault.context(
         "the ledger has pruned its first batches: start with --replay-copy FILE, from a checkpoint that is recent \
          enough for its next batch to be retained. Use one that an earlier run saved with --save-replay, or download \
-         one from any prover (`curl -f -o FILE http://PROVER:7680/v1/replay-copy`, or https with TLS). To audit \
-         from the first batch instead, name the backup repository with --archive",
+         one from any prover (`curl -f -o FILE http://PROVER:7680/v1/replay-copy`; TLS needs https and --cacert). \
+         To audit from the first batch instead, name the backup repository with --archive",
     )
 }
