@@ -122,7 +122,7 @@ enum CliCommand {
 impl Cli {
     /// Lowers the CPU priority of a prover or backup process, so that nodes on the same machine run first. Threads
     /// inherit the priority, so call this before starting any thread.
-    pub(crate) fn set_priority(&self) {
+    pub(crate) fn set_cpu_priority(&self) {
         priority::enable();
         if matches!(self.command, CliCommand::Prover(_)) {
             Priority::Reduced.apply_to_thread();

@@ -21,7 +21,7 @@ const CLUSTER_VARIABLE: &str = "SERIATIM_CLUSTER";
 
 /// Re-executes the binary with a normalised environment if any setting needs normalising. A multi-threaded process
 /// cannot safely change its own environment, and many modules read settings.
-pub(crate) fn normalise_settings() {
+pub(crate) fn reexec_with_normalised_environment() {
     let original: BTreeMap<OsString, OsString> = env::vars_os().collect();
     let normalised_variables = normalise_variables(&original);
     if normalised_variables != original

@@ -17,9 +17,9 @@ pub use arguments::parse_arguments;
 /// asynchronous code a second time.
 #[must_use]
 pub fn main() -> ExitCode {
-    environment::normalise_settings();
+    environment::reexec_with_normalised_environment();
     let cli = arguments::parse_seriatim_arguments();
-    cli.set_priority();
+    cli.set_cpu_priority();
     let mut runtime = cli.runtime_builder();
     run(&mut runtime, Box::pin(cli.run()))
 }

@@ -86,7 +86,7 @@ fn main() {
         report_missing("make", "make");
     }
     match if cfg!(feature = "z3") { z3_directory() } else { Ok(None) } {
-        Ok(Some(directory)) => println!("cargo:rustc-env=SERIATIM_Z3_FOLDER={directory}"),
+        Ok(Some(directory)) => println!("cargo:rustc-env=SERIATIM_Z3_DIRECTORY={directory}"),
         Ok(None) => {}
         Err(advice) => println!("cargo::error={advice}"),
     }

@@ -137,7 +137,7 @@ impl AccessLog {
         }
     }
 
-    pub(crate) async fn summarise_periodically(&self) -> ! {
+    pub(crate) async fn log_unauthenticated_summaries_forever(&self) -> ! {
         loop {
             tokio::time::sleep(SUMMARY_INTERVAL).await;
             self.log_unauthenticated_summary();

@@ -40,9 +40,9 @@ struct ScanState {
 pub(crate) struct TransactionConflict {
     pub(crate) batch: u64,
     /// The first signer of the rejected transaction.
-    pub(crate) loser: Option<Party>,
+    pub(crate) losing_party: Option<Party>,
     /// The first signer of the transaction that won the conflict, or `None` if the signer is not known.
-    pub(crate) winner: Option<Party>,
+    pub(crate) winning_party: Option<Party>,
     pub(crate) resource: ContendedResource,
     pub(crate) output: Option<OutputId>,
     /// The id of the winning transaction, while its signer has not yet been looked up.
@@ -59,7 +59,7 @@ pub(crate) enum ContendedResource {
 }
 
 /// Returns the id of the winning transaction if `outcome` is a rejection caused by a conflict.
-pub(crate) fn winner_of(outcome: &RecordedOutcome) -> Option<TransactionId> {
+pub(crate) fn conflict_winner_id(outcome: &RecordedOutcome) -> Option<TransactionId> {
     let RecordedOutcome::Rejected(
         Rejection::InputSpent { winner, .. }
         | Rejection::ReferenceSpent { winner, .. }
@@ -95,10 +95,10 @@ impl ContentionScanner {
         let is_visible = |party: &Option<Party>| {
             !visibility.is_scoped() || party.is_some_and(|party| visibility.includes_party(&party))
         };
-        let visible_conflicts = state.conflicts.iter().filter(|conflict| is_visible(&conflict.loser));
+        let visible_conflicts = state.conflicts.iter().filter(|conflict| is_visible(&conflict.losing_party));
         Ok(visible_conflicts
             .map(|conflict| TransactionConflict {
-                winner: conflict.winner.filter(|_| is_visible(&conflict.winner)),
+                winning_party: conflict.winning_party.filter(|_| is_visible(&conflict.winning_party)),
                 ..conflict.clone()
             })
             .collect())
@@ -134,7 +134,7 @@ impl ContentionScanner {
             for conflict in
                 state.conflicts.iter_mut().filter(|conflict| conflict.winning_transaction_to_look_up == Some(id))
             {
-                (conflict.winner, conflict.winning_transaction_to_look_up) = (winner, None);
+                (conflict.winning_party, conflict.winning_transaction_to_look_up) = (winner, None);
             }
         }
         Ok(())
@@ -142,21 +142,22 @@ impl ContentionScanner {
 }
 
 fn is_rejected_by_conflict(record: &ledger::OutcomeRecord) -> bool {
-    winner_of(&record.outcome).is_some()
+    conflict_winner_id(&record.outcome).is_some()
 }
 
 fn conflicts_in_batch(batch: u64, transactions: &[TransactionWithOutcome]) -> Vec<TransactionConflict> {
     let signers: BTreeMap<_, _> =
         transactions.iter().map(|(_, transaction)| (transaction.id(), first_signer(transaction))).collect();
     let conflicts = transactions.iter().filter_map(|(record, transaction)| {
-        let (winner, RecordedOutcome::Rejected(rejection)) = (winner_of(&record.outcome)?, &record.outcome) else {
+        let (winner, RecordedOutcome::Rejected(rejection)) = (conflict_winner_id(&record.outcome)?, &record.outcome)
+        else {
             return None;
         };
         let (resource, output) = contended_resource(rejection, &transaction.transaction().body)?;
         Some(TransactionConflict {
             batch,
-            loser: first_signer(transaction),
-            winner: signers.get(&winner).copied().flatten(),
+            losing_party: first_signer(transaction),
+            winning_party: signers.get(&winner).copied().flatten(),
             resource,
             output,
             winning_transaction_to_look_up: Some(winner).filter(|winner| !signers.contains_key(winner)),

@@ -13,12 +13,12 @@ use rest::{HttpFailure, IdempotencyCache};
 use crate::access_log::AccessLog;
 use crate::contention::ContentionScanner;
 use crate::metrics::DeskCounters;
-use crate::node_watch::NodeWatch;
-use crate::policy_watch::PolicyWatch;
+use crate::node_watch::NodeMonitor;
+use crate::policy_watch::SigningPolicyMonitor;
 use crate::proof_alarms::ProofAlarms;
 use crate::sessions::Sessions;
 use crate::tokens::{TOKENS_FILE, TokenStore};
-use crate::trust::TrustWatch;
+use crate::trust::LedgerTrustMonitor;
 use crate::uploads::Uploads;
 
 const SHUTDOWN_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,10 +52,10 @@ pub struct Desk {
     pub(crate) uploads: Uploads,
     pub(crate) counters: Arc<DeskCounters>,
     pub(crate) contention_scanner: ContentionScanner,
-    pub(crate) node_watch: Arc<NodeWatch>,
+    pub(crate) node_monitor: Arc<NodeMonitor>,
     pub(crate) proof_alarms: ProofAlarms,
-    pub(crate) policy_watch: PolicyWatch,
-    pub(crate) trust_watch: OnceLock<TrustWatch>,
+    pub(crate) signing_policy_monitor: SigningPolicyMonitor,
+    pub(crate) ledger_trust_monitor: OnceLock<LedgerTrustMonitor>,
 }
 
 impl Desk {
@@ -101,9 +101,9 @@ impl Desk {
             counters: Arc::default(),
             contention_scanner: ContentionScanner::new(&engine),
             proof_alarms: ProofAlarms::default(),
-            policy_watch: PolicyWatch::new(&directory),
-            node_watch: NodeWatch::new(engine.client()),
-            trust_watch: OnceLock::new(),
+            signing_policy_monitor: SigningPolicyMonitor::new(&directory),
+            node_monitor: NodeMonitor::new(engine.client()),
+            ledger_trust_monitor: OnceLock::new(),
             engine,
         }))
     }
@@ -114,20 +114,20 @@ impl Desk {
         tokio::select! {
             fault = Box::pin(self.run_engine()) => fault,
             never = self.proof_alarms.poll_forever(self.engine.client()) => never,
-            never = Box::pin(self.policy_watch.poll_forever(&self.engine)) => never,
-            never = self.access_log.summarise_periodically() => never,
+            never = Box::pin(self.signing_policy_monitor.poll_forever(&self.engine)) => never,
+            never = self.access_log.log_unauthenticated_summaries_forever() => never,
         }
     }
 
     async fn run_engine(&self) -> DeskFault {
-        let Some(trust) = self.trust_watch.get() else { return Arc::clone(&self.engine).run().await };
+        let Some(trust) = self.ledger_trust_monitor.get() else { return Arc::clone(&self.engine).run().await };
         // Verify the ledger before the engine resubmits the transactions left by an earlier process.
         if let Err(fault) = trust.wait_until_ledger_verified(&self.engine).await {
             return fault;
         }
         tokio::select! {
             fault = Arc::clone(&self.engine).run() => fault,
-            fault = trust.watch(&self.engine) => {
+            fault = trust.verify_ledger_periodically(&self.engine) => {
                 self.engine.mark_journal_unverified();
                 fault
             }
@@ -137,7 +137,7 @@ impl Desk {
     /// Sets the trust file, so that [`Self::run`] fails on a fork, a rollback or a different ledger. Call this once,
     /// before `run`.
     pub fn set_trust_file(&self, file: TrustFile) {
-        self.trust_watch.get_or_init(|| TrustWatch::new(file));
+        self.ledger_trust_monitor.get_or_init(|| LedgerTrustMonitor::new(file));
     }
 
     /// Makes the desk assume that the ledger contains all of the journal's events. Operators use this when the ledger

@@ -18,16 +18,16 @@ impl Desk {
         HealthMonitor::new(process, move |report| {
             let outage = desk.engine.not_ready_reason();
             let (starting, outage) = if desk.engine.has_started() { (None, outage) } else { (outage, None) };
-            report.add_not_ready("starting", starting);
-            report.add_not_ready("ledger_unreachable", outage.or_else(|| desk.lost_contact_reason()));
+            report.add_not_ready_condition("starting", starting);
+            report.add_not_ready_condition("ledger_unreachable", outage.or_else(|| desk.lost_contact_reason()));
             let log_failure_message =
                 "the access log cannot be written, so instructions are refused. See the desk's log for the cause";
-            report.add_not_ready(
+            report.add_not_ready_condition(
                 "access_log_failed",
                 desk.access_log.has_failed_recently().then(|| log_failure_message.to_owned()),
             );
             desk.proof_alarms.check_health(report);
-            desk.policy_watch.check_health(report);
+            desk.signing_policy_monitor.check_health(report);
         })
     }
 

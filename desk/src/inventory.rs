@@ -64,10 +64,10 @@ impl Desk {
 
         let key_entries: Vec<String> =
             signers.iter().map(|(name, signer)| key_entry(name, &**signer)).chain(party_files.clone()).collect();
-        let keys = Arc::new(InventoryKeyService {
+        let keys = Arc::new(InventoryRecordingKeyService {
             service: options.key_service,
             signers,
-            party_files: Mutex::new(party_files),
+            recorded_party_files: Mutex::new(party_files),
             inventory: inventory.clone(),
         });
         let desk = Self::open(client, DeskOptions { key_service: keys, ..options })?;
@@ -164,23 +164,23 @@ pub(crate) fn add_to_inventory(inventory: &StateInventory, entry: &str) {
 /// A `KeyService` wrapper that records each new key and party file in the inventory, so that their loss is detected at
 /// startup.
 #[derive(Debug)]
-struct InventoryKeyService {
+struct InventoryRecordingKeyService {
     service: Arc<dyn KeyService>,
     /// The signers, cached because a key service lists its keys only once.
     signers: SignersByName,
     /// The party file entries that are already in the inventory.
-    party_files: Mutex<BTreeSet<String>>,
+    recorded_party_files: Mutex<BTreeSet<String>>,
     inventory: StateInventory,
 }
 
-impl KeyService for InventoryKeyService {
+impl KeyService for InventoryRecordingKeyService {
     fn signers(&self) -> Result<SignersByName, DeskFault> {
         Ok(self.signers.clone())
     }
 
     fn party_files(&self) -> Result<PartyFiles, DeskFault> {
         let files = self.service.party_files()?;
-        let mut recorded_entries = self.party_files.lock();
+        let mut recorded_entries = self.recorded_party_files.lock();
         for (name, file) in files.iter().filter_map(|(name, file)| Some((name, file.as_ref().ok()?))) {
             let entry = party_file_entry(name, file);
             if !recorded_entries.contains(&entry) && has_any_listed_key(&*self.service, file) {
@@ -195,7 +195,7 @@ impl KeyService for InventoryKeyService {
         self.service.open_key(source, public)
     }
 
-    fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
-        self.service.create(name).inspect(|signer| add_to_inventory(&self.inventory, &key_entry(name, &**signer)))
+    fn create_key(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
+        self.service.create_key(name).inspect(|signer| add_to_inventory(&self.inventory, &key_entry(name, &**signer)))
     }
 }

@@ -41,7 +41,7 @@ pub(crate) struct DeskMetrics(pub(crate) Arc<Desk>);
 
 impl Metrics for DeskMetrics {
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        let Desk { engine, counters, policy_watch: policies, .. } = &*self.0;
+        let Desk { engine, counters, signing_policy_monitor: policies, .. } = &*self.0;
         let series = |label, value: &str, counter: &Counter| (vec![(label, value.to_owned())], counter.get());
         let requests: Vec<_> = STATUS_CLASSES
             .iter()

@@ -17,20 +17,20 @@ const PROBE_AGE_MAX: Duration = Duration::from_secs(10);
 const MEMBERSHIP_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(crate) struct NodeWatch {
+pub(crate) struct NodeMonitor {
     client: Client,
-    state: Mutex<WatchedNodes>,
+    state: Mutex<NodeProbeResults>,
 }
 
 #[derive(Debug, Default)]
-struct WatchedNodes {
+struct NodeProbeResults {
     probed_at: Option<Instant>,
     /// The id of the node that last responded at each endpoint.
     node_id_by_endpoint_index: BTreeMap<usize, u64>,
     unresponsive_nodes: Vec<u64>,
 }
 
-impl NodeWatch {
+impl NodeMonitor {
     pub(crate) fn new(client: &Client) -> Arc<Self> {
         Arc::new(Self { client: client.clone(), state: Mutex::default() })
     }
@@ -67,7 +67,7 @@ impl NodeWatch {
     }
 }
 
-impl WatchedNodes {
+impl NodeProbeResults {
     /// Records which node responded at each endpoint, and updates the list of unresponsive members. A member is not
     /// listed if it may have gone unprobed because the desk has no endpoint for it.
     fn record_probe(&mut self, responders: &[Option<u64>], members: Option<BTreeSet<u64>>) {
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn only_members_with_an_endpoint_are_reported_as_unresponsive() {
         let unresponsive_after = |rounds: &[&[Option<u64>]]| {
-            let mut nodes = WatchedNodes::default();
+            let mut nodes = NodeProbeResults::default();
             rounds.iter().for_each(|responders| nodes.record_probe(responders, Some([1, 2, 3].into())));
             nodes.unresponsive_nodes
         };

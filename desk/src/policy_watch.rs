@@ -56,19 +56,19 @@ const HEALTH_CONDITIONS: [(PolicyAlert, &str, &str); 4] = [
 ];
 
 #[derive(Debug)]
-pub(crate) struct PolicyWatch {
+pub(crate) struct SigningPolicyMonitor {
     /// The directory in which the desk backs up signing policy changes, with one file per party. The files contain no
     /// signing keys.
-    directory: PathBuf,
+    backup_directory: PathBuf,
     alerts: watch::Sender<BTreeMap<(Party, PolicyAlert), String>>,
     /// The current errors that prevent keys in an HSM from signing.
     hsm_faults: watch::Sender<BTreeSet<String>>,
 }
 
-impl PolicyWatch {
+impl SigningPolicyMonitor {
     pub(crate) fn new(data_dir: &Path) -> Self {
         Self {
-            directory: data_dir.join("policies"),
+            backup_directory: data_dir.join("policies"),
             alerts: watch::Sender::default(),
             hsm_faults: watch::Sender::default(),
         }
@@ -105,7 +105,7 @@ impl PolicyWatch {
     /// Backs up a party's signing policy changes and updates its alerts. Returns false if the backup failed, or if the
     /// ledger has lost a backed-up change that an operator must still review.
     async fn back_up_policy_changes(&self, engine: &Engine, status: &PolicyStatus) -> bool {
-        let (party, directory, mut file) = (status.party, self.directory.clone(), PartyFile::new(status.party));
+        let (party, directory, mut file) = (status.party, self.backup_directory.clone(), PartyFile::new(status.party));
         file.ledger = Some(status.head.cluster);
         if status.revision() > 0 {
             let Ok(changes) = engine.client().policy_changes(&party).await else { return false };
@@ -157,13 +157,13 @@ impl PolicyWatch {
     }
 
     pub(crate) fn check_health(&self, report: &mut HealthReport) {
-        report.add_warning(
+        report.add_warning_condition(
             "hsm_unavailable",
             self.hsm_faults.borrow().iter().cloned().reduce(|all, next| format!("{all}; {next}")),
         );
         for (alert, condition, cause) in HEALTH_CONDITIONS {
             let message = || format!("{cause}. See the desk's log or GET /v1/parties for the party and the remedy");
-            report.add_warning(condition, (self.alerted_party_count(alert) > 0).then(message));
+            report.add_warning_condition(condition, (self.alerted_party_count(alert) > 0).then(message));
         }
     }
 }

@@ -52,14 +52,14 @@ impl ProofAlarms {
                 prover.key
             ))
         });
-        report.add_warning("proof_refuted", refutation_warning);
+        report.add_warning_condition("proof_refuted", refutation_warning);
         let inconclusive = provers.iter().find(|prover| prover.inconclusive > 0).map(|prover| {
             format!(
                 "prover {} could not decide a batch, so settlement proofs may lack attestations. {REMEDY_MESSAGE}",
                 prover.key
             )
         });
-        report.add_warning("proof_inconclusive", inconclusive);
+        report.add_warning_condition("proof_inconclusive", inconclusive);
     }
 }
 

@@ -22,13 +22,13 @@ const CONSECUTIVE_FAILURES_MAX: u32 = 10;
 
 /// Holds the desk's trust file and periodically checks the ledger against it.
 #[derive(Debug)]
-pub(crate) struct TrustWatch {
+pub(crate) struct LedgerTrustMonitor {
     current_file: Mutex<Arc<TrustFile>>,
     /// The warnings from the last check, so that a persistent warning is logged only once.
     warnings: Mutex<Vec<String>>,
 }
 
-impl TrustWatch {
+impl LedgerTrustMonitor {
     pub(crate) fn new(file: TrustFile) -> Self {
         Self { current_file: Mutex::new(Arc::new(file)), warnings: Mutex::default() }
     }
@@ -48,7 +48,7 @@ impl TrustWatch {
     }
 
     /// Checks the ledger periodically, and returns only if the desk must stop.
-    pub(crate) async fn watch(&self, engine: &Engine) -> DeskFault {
+    pub(crate) async fn verify_ledger_periodically(&self, engine: &Engine) -> DeskFault {
         let (mut previous, mut failures) = (None, 0);
         loop {
             sleep(CHECK_INTERVAL).await;

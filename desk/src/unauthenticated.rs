@@ -13,7 +13,7 @@ pub(crate) const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of unauthenticated requests logged individually per interval.
 const LOGGED_REQUESTS_MAX: u32 = 60;
 /// The maximum number of client addresses listed in a summary.
-const ADDRESSES_MAX: usize = 32;
+const SUMMARY_ADDRESSES_MAX: usize = 32;
 
 /// Counts the requests without a valid token since the access log last summarised them.
 #[derive(Debug, Default, Serialize)]
@@ -35,8 +35,8 @@ impl UnauthenticatedRequests {
             return true;
         }
         self.requests += 1;
-        if let Some(address) =
-            address.filter(|address| self.addresses.len() < ADDRESSES_MAX || self.addresses.contains_key(address))
+        if let Some(address) = address
+            .filter(|address| self.addresses.len() < SUMMARY_ADDRESSES_MAX || self.addresses.contains_key(address))
         {
             *self.addresses.entry(address).or_default() += 1;
         }

@@ -66,7 +66,7 @@ pub(crate) struct UploadRun {
     pub(crate) needs_approval: bool,
     /// The id of the file that must be approved before these lines can settle: either this file, or an earlier file
     /// that first submitted the same lines.
-    pub(crate) approval_file_id: Option<u64>,
+    pub(crate) file_id_to_approve: Option<u64>,
     /// The totals that the file would move, as calculated by a dry run.
     pub(crate) totals: Vec<FileSumView>,
     pub(crate) outcome: Option<RunOutcome>,
@@ -205,7 +205,7 @@ impl Upload {
         let origin = FileOrigin { id: self.id, name: Some(self.name.clone()), sender: principal.to_request_sender() };
         let run = files.start_execution(principal.clone_for_trade_file(), reviewed_file).await.map_err(file_failure)?;
         self.lock().needs_approval = run.needs_approval;
-        let RecordedFile { line_count: lines, media_type, extension, chunks: parts } =
+        let RecordedFile { line_count: lines, media_type, extension, result_parts: parts } =
             desk.result_store.record_file(origin, run);
         self.lock().line_count = Some(lines);
         let bytes = parts.map_ok(|part| {
@@ -234,8 +234,8 @@ impl UploadRun {
     fn record_line(&mut self, report: &LineReport) {
         *self.line_counts_by_status.entry(report.status_name()).or_default() += 1;
         let awaits = report.queued_outcome.is_some_and(|queued| queued.status == QueuedStatus::AwaitingApproval);
-        self.approval_file_id =
-            self.approval_file_id.max(report.instruction.as_ref().filter(|_| awaits).and_then(|it| it.file));
+        self.file_id_to_approve =
+            self.file_id_to_approve.max(report.instruction.as_ref().filter(|_| awaits).and_then(|it| it.file));
         self.already_settled_count += u64::from(report.was_already_settled);
         let retained_lines =
             if report.status == LineStatus::Failed { &mut self.failed_lines } else { &mut self.non_failed_lines };

@@ -50,7 +50,7 @@ use resolve::ResolvedTransaction;
 pub struct AdmittedBundle<'a> {
     bytes: Cow<'a, [u8]>,
     layout: BundleLayout,
-    verdicts: Cow<'a, VerdictBitmap>,
+    validation_verdicts: Cow<'a, VerdictBitmap>,
 }
 
 /// The reason why an entire bundle in the log is skipped. None of its transactions takes effect, and the gateway may
@@ -97,7 +97,7 @@ impl<'a> AdmittedBundle<'a> {
             &certified.certificates,
             verified,
         )?;
-        Ok(Self { bytes, layout, verdicts: Cow::Borrowed(verdicts) })
+        Ok(Self { bytes, layout, validation_verdicts: Cow::Borrowed(verdicts) })
     }
 
     /// Reconstructs a previously applied bundle, so that a restore can apply it again. `sequenced` lists the indices of
@@ -117,7 +117,7 @@ impl<'a> AdmittedBundle<'a> {
             std::iter::repeat_n(submission.members.clone().any(is_sequenced), submission.members.len())
         });
         let verdicts = Cow::Owned(VerdictBitmap::of(&validity_flags.collect::<Vec<_>>()));
-        Ok(Self { bytes, layout, verdicts })
+        Ok(Self { bytes, layout, validation_verdicts: verdicts })
     }
 
     /// Checks that every transaction certified as valid belongs to this ledger. Validator certificates contain no
@@ -130,7 +130,9 @@ impl<'a> AdmittedBundle<'a> {
         let belongs_to_ledger =
             |range: &Range<usize>| self.bytes.get(range.clone()).is_some_and(|bytes| bytes.starts_with(&ledger_prefix));
         let mut members = self.layout.members().iter().enumerate();
-        if members.all(|(member, range)| self.verdicts.passed(member) != Some(true) || belongs_to_ledger(range)) {
+        if members
+            .all(|(member, range)| self.validation_verdicts.passed(member) != Some(true) || belongs_to_ledger(range))
+        {
             Ok(self)
         } else {
             Err(CertificateFault::OtherBundle.into())

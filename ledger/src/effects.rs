@@ -70,7 +70,7 @@ impl Effects {
             settlements: expiries_for(Unlock::Settle),
             // Take the ids of the proposed terms from the new allocations, because every proposal creates at least one
             // allocation.
-            proposed: sorted_unique(movements.outputs.iter().filter_map(allocation_terms)),
+            proposed: sorted_unique(movements.outputs.iter().filter_map(allocation_terms_id)),
             settled: terms_settled_by_movements(movements),
             noted,
         }
@@ -112,7 +112,7 @@ pub(crate) fn settled_terms_ids(intent: &Intent) -> Vec<TermsId> {
 fn terms_settled_by_movements(movements: &Movements) -> Vec<TermsId> {
     let entries = || movements.terms.iter().filter(|entry| entry.action == TermsAction::Settle);
     let inputs = movements.inputs.iter().filter(|input| input.unlock == Unlock::Settle);
-    let from_allocations = sorted_unique(inputs.filter_map(|input| allocation_terms(&input.contract)));
+    let from_allocations = sorted_unique(inputs.filter_map(|input| allocation_terms_id(&input.contract)));
     // Avoid hashing the terms if the consumed allocations already supply all of their ids.
     if from_allocations.len() == entries().count() {
         from_allocations
@@ -121,7 +121,7 @@ fn terms_settled_by_movements(movements: &Movements) -> Vec<TermsId> {
     }
 }
 
-fn allocation_terms(contract: &Contract) -> Option<TermsId> {
+fn allocation_terms_id(contract: &Contract) -> Option<TermsId> {
     match contract {
         Contract::Allocation(locked) => Some(locked.terms),
         Contract::Position(_) | Contract::Grant(_) => None,

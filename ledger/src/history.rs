@@ -14,7 +14,7 @@ use crate::quantity::{LogTime, Sequence};
 /// The number of pruning boundaries ([`Mark`]s) per retention period. Pruning advances from one boundary to the next.
 const PRUNING_STEPS_PER_RETENTION_PERIOD: u64 = 32;
 /// The maximum number of pending pruning boundaries, which matters if the retention period changes repeatedly.
-const PRUNING_BOUNDARIES_MAX: usize = 256;
+const FUTURE_PRUNING_BOUNDARIES_MAX: usize = 256;
 /// The minimum interval between two pruning boundaries that can count as a clock jump, in milliseconds. To count, the
 /// interval must also exceed twice the boundaries' normal spacing.
 const CLOCK_JUMP_MS_MIN: u64 = 3_600_000;
@@ -101,7 +101,7 @@ impl KeptHistory {
             return;
         };
         let is_due = |last: &Mark| last.log_time.plus_millis(keep_ms / PRUNING_STEPS_PER_RETENTION_PERIOD) <= log_time;
-        if self.future_pruning_boundaries.len() < PRUNING_BOUNDARIES_MAX
+        if self.future_pruning_boundaries.len() < FUTURE_PRUNING_BOUNDARIES_MAX
             && self.future_pruning_boundaries.back().is_none_or(is_due)
         {
             self.future_pruning_boundaries.push_back(mark);
@@ -250,7 +250,7 @@ mod tests {
             let retention_ms = if batch % 2 == 0 { 1_000 } else { u64::MAX };
             record_batch(&mut history, batch, Some(retention_ms), VALIDITY_MS);
         }
-        assert!(history.future_pruning_boundaries.len() <= PRUNING_BOUNDARIES_MAX);
+        assert!(history.future_pruning_boundaries.len() <= FUTURE_PRUNING_BOUNDARIES_MAX);
         assert!(history.beginning().batch > 99_000);
     }
 }

@@ -42,20 +42,20 @@ pub enum Setting {
     /// Lets attestation and pruning continue past unproved batches. This cannot be undone.
     AcknowledgeGap {
         /// The first batch of the unproved range.
-        #[borsh(serialize_with = "write_batch", deserialize_with = "read_batch")]
+        #[borsh(serialize_with = "write_batch_number", deserialize_with = "read_batch_number")]
         first_batch: u64,
         /// The last batch of the unproved range. It must be below 2^56.
-        #[borsh(serialize_with = "write_batch", deserialize_with = "read_batch")]
+        #[borsh(serialize_with = "write_batch_number", deserialize_with = "read_batch_number")]
         last_batch: u64,
     },
 }
 
-fn write_batch<W: io::Write>(batch: &u64, writer: &mut W) -> io::Result<()> {
+fn write_batch_number<W: io::Write>(batch: &u64, writer: &mut W) -> io::Result<()> {
     let [bytes @ .., _] = BATCH_NUMBER_MAX.min(*batch).to_le_bytes();
     writer.write_all(&bytes)
 }
 
-fn read_batch<R: io::Read>(reader: &mut R) -> io::Result<u64> {
+fn read_batch_number<R: io::Read>(reader: &mut R) -> io::Result<u64> {
     let mut bytes = [0; 8];
     let [low @ .., _] = &mut bytes;
     reader.read_exact(low)?;

@@ -21,7 +21,7 @@ use crate::quantity::{LogTime, Quantity, Sequence};
 use crate::signature::{SigningKey, transaction_message};
 use crate::terms::Terms;
 
-use extension::Extension;
+use extension::PolicyExtension;
 
 pub use crate::signature::{SIGNATURE_BYTES, Signature};
 
@@ -316,7 +316,7 @@ impl Transaction {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReceivedTransaction {
     transaction: Transaction,
-    policy_extension: Option<Extension>,
+    policy_extension: Option<PolicyExtension>,
     id: TransactionId,
     encoded_size_bytes: usize,
 }
@@ -346,7 +346,7 @@ impl ReceivedTransaction {
         let trailing_bytes_error =
             || io::Error::new(io::ErrorKind::InvalidData, format!("{} bytes follow the transaction", rest.len()));
         let extension = (!rest.is_empty())
-            .then(|| Extension::decode(rest, &transaction).ok_or_else(trailing_bytes_error))
+            .then(|| PolicyExtension::decode(rest, &transaction).ok_or_else(trailing_bytes_error))
             .transpose()?;
         let id = extension.as_ref().map_or(id, |extension| extension.transaction_id(id));
         Ok(Self { transaction, policy_extension: extension, id, encoded_size_bytes: bytes.len() })

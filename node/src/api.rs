@@ -253,7 +253,7 @@ impl Api {
     /// Returns the amount of work waiting in the fair queue (in units of one transaction or 4 KiB), and the number of
     /// submissions that the queue has refused.
     pub(crate) fn fair_queue_backlog_and_refusal_count(&self) -> (u64, u64) {
-        (self.fair_queue().awaited_permit_count(), self.fair_queue().refused_submissions().get())
+        (self.fair_queue().unary_backlog_permit_count(), self.fair_queue().refused_submissions().get())
     }
 
     /// Returns the rate limiter's metrics.

@@ -34,7 +34,7 @@ const DEVIATION_FROM_MEDIAN_MS_MAX: i64 = 1_000;
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
 /// The longest round trip that gives a usable clock reading. Readings from slower responses are too imprecise and are
 /// discarded.
-const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
+const SAMPLE_ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 const TIMESTAMP_BYTES: usize = 8;
 const DAY_MS: u64 = 86_400_000;
 /// The largest jump in log time that a single voter accepts without an operator's confirmation, in milliseconds. The
@@ -178,7 +178,7 @@ impl ClusterClocks {
         let time = response.len().checked_sub(TIMESTAMP_BYTES).map(|end| response.split_off(end));
         let time = time.and_then(|time| <[u8; TIMESTAMP_BYTES]>::try_from(time.as_ref()).ok());
         let time = time.ok_or_else(|| CallError::Lost(format!("node {from} did not report its time")))?;
-        if sent_at.elapsed() > ROUND_TRIP_MAX {
+        if sent_at.elapsed() > SAMPLE_ROUND_TRIP_MAX {
             return Ok(response);
         }
         // Assume that the response took half of the round trip.

@@ -269,7 +269,7 @@ pub struct NodeConfig {
     /// The database's block cache size, background thread count and write rate limit.
     pub database_options: KvOptions,
     /// The memory limit, in bytes, of the filter that detects new ids without a disk read.
-    pub id_filter_bytes_max: usize,
+    pub history_filter_bytes_max: usize,
     /// The number of changed rows that triggers a flush.
     pub flush_threshold_rows: usize,
     /// The rate limit and interval for scrubbing.
@@ -286,7 +286,7 @@ pub struct NodeConfig {
     /// Whether the node assumes that the ledger has governors, as set by `--governed`.
     pub expects_governed_ledger: bool,
     /// The state hash from `--accept-state`. The node accepts a snapshot with this hash even without a co-signature.
-    pub accepted_state_hash: Option<ledger::Hash>,
+    pub trusted_snapshot_state_hash: Option<ledger::Hash>,
     /// Milliseconds added to this node's clock, for tests; 0 in production.
     pub clock_offset_ms: i64,
     /// The newest protocol version that the node supports. Lower than the binary's version only in upgrade tests.
@@ -349,7 +349,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
         let listen = settings.listen.unwrap_or_else(|| loopback_address(7400));
         require_advertised_address(listen, advertise.as_deref())?;
         let initialize = settings.initialize.unwrap_or(false);
-        let is_too_late = has_deadline_passed(settings.initialize_until.as_deref().unwrap_or_default())?;
+        let is_too_late = has_initialize_deadline_passed(settings.initialize_until.as_deref().unwrap_or_default())?;
         Ok(Self {
             id,
             cluster: resolve_cluster_name(settings.cluster)?,
@@ -370,7 +370,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
             rtt_max: settings.max_rtt_ms.map(validate_rtt_max).transpose()?,
             preferred_leaders: parse_preferred_leaders(settings.preferred_leaders.as_deref().unwrap_or_default())?,
             log_bytes_max: settings.log_bytes_max,
-            id_filter_bytes_max: resolve_id_filter_bytes(settings.filter_bytes)?,
+            history_filter_bytes_max: resolve_history_filter_bytes(settings.filter_bytes)?,
             database_options: resolve_database_options(
                 settings.cache_bytes,
                 settings.background_threads,
@@ -384,7 +384,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
             compute_threads: settings.compute_threads.unwrap_or(0),
             confirmed_date_unix_ms: settings.accept_clock.as_deref().map(parse_date_as_unix_ms).transpose()?,
             expects_governed_ledger: settings.governed.unwrap_or(false),
-            accepted_state_hash: settings.accept_state.as_deref().map(parse_state_hash).transpose()?,
+            trusted_snapshot_state_hash: settings.accept_state.as_deref().map(parse_state_hash).transpose()?,
             clock_offset_ms: settings.clock_offset_ms.unwrap_or(0),
             newest_supported_protocol: settings.protocol_newest.and_then(Protocol::new).unwrap_or(Protocol::NEWEST),
             benchmark_cost_model: settings.cost_model,
@@ -395,7 +395,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
 
 /// Whether the `--initialize-until` time has passed. An empty value means no limit, because deployment templates expand
 /// unset variables to empty strings.
-fn has_deadline_passed(until: &str) -> Result<bool, ConfigFault> {
+fn has_initialize_deadline_passed(until: &str) -> Result<bool, ConfigFault> {
     if until.trim().is_empty() {
         return Ok(false);
     }
@@ -444,7 +444,7 @@ fn resolve_database_options(
     })
 }
 
-fn resolve_id_filter_bytes(configured: Option<usize>) -> Result<usize, ConfigFault> {
+fn resolve_history_filter_bytes(configured: Option<usize>) -> Result<usize, ConfigFault> {
     let memory = resources::memory_limit_bytes();
     let default = (memory.unwrap_or_default() / 8).max(state::FILTER_BYTES_DEFAULT);
     Ok(check_range("--filter-bytes", configured, 1 << 20..=memory.unwrap_or(1 << 40))?.unwrap_or(default))

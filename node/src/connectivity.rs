@@ -187,7 +187,7 @@ impl ConnectivityMonitor {
     fn sample(&self) -> Option<ConnectivitySample> {
         let (sequencer, configuration) = (&self.sequencer, self.state.configuration());
         self.validator_pool.set_standbys(self.standby_validators(configuration.nodes));
-        let supply = self.validator_pool.check_certificate_availability(&configuration.validators);
+        let supply = self.validator_pool.probe_certificate_availability(&configuration.validators);
         let status = sequencer.status();
         if !status.members.voters.contains_key(&status.id) || self.state.awaits_restore_approval() {
             return None;
@@ -196,7 +196,7 @@ impl ConnectivityMonitor {
         let leader = leader.map(|it| (it.id, self.connectivity.0.links.borrow().route(it.id)));
         Some(ConnectivitySample {
             leader,
-            is_leader_running: sequencer.has_leader_contact_within(PEER_REPORT_LIFETIME),
+            has_recent_leader_heartbeat: sequencer.has_leader_contact_within(PEER_REPORT_LIFETIME),
             certificate_availability: supply,
         })
     }

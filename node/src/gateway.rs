@@ -40,7 +40,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use validator::{PolicyValidationCost, ValidatorPool};
 
 use crate::clocks::ClusterClocks;
-use crate::restore_guard::RestoreGuard;
+use crate::restore_guard::RestoreConflictGuard;
 use crate::round_trips::RoundTrips;
 use crate::transaction_metrics::TransactionMetrics;
 use bundler::InFlightBundles;
@@ -50,8 +50,8 @@ use window::InFlightWindow;
 pub use delivery::DeliveryTracker;
 pub use forward::{ConfigureFault, ForwardRequest, ForwardResponse};
 pub(crate) use forward::{
-    commit_attestation, commit_configuration_change, commit_non_batch_entry, has_membership_mismatch, lock_settings,
-    serve_forwarded_request as serve_forward,
+    commit_attestation, commit_configuration_change, commit_non_batch_entry, has_membership_mismatch,
+    lock_governed_settings, serve_forwarded_request as serve_forward,
 };
 pub use waiting::BundleWaiters;
 
@@ -223,7 +223,7 @@ pub struct GatewayDependencies {
     /// because replicas stop if they see members that the governors have not approved.
     pub settings_lock: Arc<tokio::sync::Mutex<()>>,
     /// Stops a restored node from proposing bundles while a conflicting restore of the same ledger may exist.
-    pub restore_guard: RestoreGuard,
+    pub restore_guard: RestoreConflictGuard,
     /// The measured round-trip times to the other members, which determine how many bundles may be in flight.
     pub round_trips: RoundTrips,
     /// Tracks the bundles that are being delivered to the log.
@@ -332,10 +332,10 @@ impl Gateway {
         let (mut leadership, mut delay_at_last_reset) = (dependencies.sequencer.watch_leadership(), Duration::ZERO);
         let mut busy = 0_usize;
         while !matches!(timeout(WINDOW_UPDATE_INTERVAL, leadership.changed()).await, Ok(Err(_))) {
-            let delay = dependencies.round_trips.commit_delay(&dependencies.sequencer.status());
+            let delay = dependencies.round_trips.estimated_commit_latency(&dependencies.sequencer.status());
             let capacity = dependencies.validator_pool.capacity(&dependencies.state.configuration().validators);
             // Lower the count of busy validators gradually, because a sample may fall in the pause between two bundles.
-            busy = (capacity.total_slots - capacity.idle_slots).max(busy.saturating_sub(1));
+            busy = (capacity.total_bundle_slots - capacity.idle_bundle_slots).max(busy.saturating_sub(1));
             window.send_replace(InFlightWindow::for_network_delay(delay, options).with_busy_validators(busy, options));
             if delay.abs_diff(delay_at_last_reset) > crate::round_trips::SAME_REGION_RTT_MAX {
                 delay_at_last_reset = delay;

@@ -53,7 +53,7 @@ const _: () = assert!(
 ///
 /// The limit is high because cancelled heartbeats accumulate while a node is stalled, and closing the leader's
 /// connection would fail the other calls on it.
-const ABANDONED_CALLS_MAX: usize = 2_048;
+const PENDING_ACCEPT_RESETS_MAX: usize = 2_048;
 /// Length of the HTTP/2 preface, with which every connection begins, in bytes (RFC 9113, section 3.4).
 pub(crate) const HTTP2_PREFACE_BYTES: usize = 24;
 /// How often the node's health is reported to grpc.health.v1.
@@ -142,7 +142,7 @@ pub async fn serve(
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .http2_max_pending_accept_reset_streams(Some(ABANDONED_CALLS_MAX))
+        .http2_max_pending_accept_reset_streams(Some(PENDING_ACCEPT_RESETS_MAX))
         .layer(tower::layer::layer_fn(CallMetricsService))
         .layer(tower::layer::layer_fn(CallTrackingService))
         .add_routes(routes)

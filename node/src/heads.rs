@@ -34,7 +34,7 @@ use ledger::{Head, Party, Sequence, SignedHead};
 use seams::sync::Mutex;
 use seams::{Address, CallError};
 use sequencer::{AppliedPosition, Sequencer};
-use state::{LedgerState, PolicyCheckpoint};
+use state::{LedgerState, PolicySummaryAtBatch};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -79,7 +79,7 @@ struct ReplicaProgress {
     /// The checkpoint of the signing policies, from protocol 11. Encoded only if present, because older binaries refuse
     /// trailing bytes.
     #[borsh(skip)]
-    policy_checkpoint: Option<PolicyCheckpoint>,
+    policy_summary: Option<PolicySummaryAtBatch>,
 }
 
 /// The result of comparing this node's head with its peers' heads.
@@ -94,15 +94,15 @@ impl NodeSignedHead {
     /// Encodes the signed head, followed by the replica's progress if given. The progress is optional because binaries
     /// older than protocol 6 refuse trailing bytes.
     fn encode(&self, progress: Option<ReplicaProgress>) -> Bytes {
-        let policies = progress.and_then(|it| it.policy_checkpoint).as_ref().map(canonical_bytes).unwrap_or_default();
+        let policies = progress.and_then(|it| it.policy_summary).as_ref().map(canonical_bytes).unwrap_or_default();
         [canonical_bytes(self), progress.as_ref().map(canonical_bytes).unwrap_or_default(), policies].concat().into()
     }
 
     fn decode(mut bytes: &[u8]) -> Option<(Self, Option<ReplicaProgress>)> {
         let statement = Self::deserialize(&mut bytes).ok()?;
         let progress = (!bytes.is_empty()).then(|| ReplicaProgress::deserialize(&mut bytes)).transpose().ok()?;
-        let policies = (!bytes.is_empty()).then(|| PolicyCheckpoint::try_from_slice(bytes)).transpose().ok()?;
-        Some((statement, progress.map(|progress| ReplicaProgress { policy_checkpoint: policies, ..progress })))
+        let policies = (!bytes.is_empty()).then(|| PolicySummaryAtBatch::try_from_slice(bytes)).transpose().ok()?;
+        Some((statement, progress.map(|progress| ReplicaProgress { policy_summary: policies, ..progress })))
     }
 }
 
@@ -110,10 +110,8 @@ impl ReplicaProgress {
     /// Detects a divergence that heads do not reveal: a replica that has skipped batches and will never catch up, or
     /// that has different policies.
     fn describe_divergence(self, other: Self) -> Option<String> {
-        if let Some(difference) = self
-            .policy_checkpoint
-            .zip(other.policy_checkpoint)
-            .and_then(|(local, other)| local.describe_divergence(&other))
+        if let Some(difference) =
+            self.policy_summary.zip(other.policy_summary).and_then(|(local, other)| local.describe_divergence(&other))
         {
             return Some(difference);
         }
@@ -148,7 +146,7 @@ pub struct HeadExchange {
     /// exchange.
     requested_log_size: watch::Sender<Sequence>,
     last_divergence: Mutex<Option<HeadDivergence>>,
-    divergence_reason: watch::Sender<Option<String>>,
+    divergence_stop_reason: watch::Sender<Option<String>>,
 }
 
 impl HeadExchange {
@@ -175,15 +173,15 @@ impl HeadExchange {
             head_stored_signal: watch::Sender::new(()),
             requested_log_size: watch::Sender::default(),
             last_divergence: Mutex::default(),
-            divergence_reason: watch::Sender::new(None),
+            divergence_stop_reason: watch::Sender::new(None),
         });
         drop(seams::tasks::spawn(Arc::clone(&heads).run()));
         heads
     }
 
     /// Returns a watch that holds the reason once this replica finds that its own state has diverged.
-    pub fn watch_divergence(&self) -> watch::Receiver<Option<String>> {
-        self.divergence_reason.subscribe()
+    pub fn watch_divergence_stop_reason(&self) -> watch::Receiver<Option<String>> {
+        self.divergence_stop_reason.subscribe()
     }
 
     /// Returns any divergence from other replicas that the latest head exchange found.
@@ -302,7 +300,7 @@ impl HeadExchange {
             ReplicaProgress {
                 applied_index: index,
                 last_batch_number: head.batch,
-                policy_checkpoint: self.state.policy_checkpoint(),
+                policy_summary: self.state.policy_summary_at_last_batch(),
             },
         )
     }
@@ -386,7 +384,7 @@ impl HeadExchange {
             tracing::error!("{message}");
         }
         if are_majority(&nodes) {
-            self.divergence_reason.send_replace(Some(format!(
+            self.divergence_stop_reason.send_replace(Some(format!(
                 "{message}. The majority prevails, and this node stops. Compare the ledgers with clients' receipts. \
                  Then add this node again as a new node, or restore a backup of the correct ledger"
             )));
@@ -408,10 +406,10 @@ impl HeadExchange {
     /// to be applied. Also serves requests to co-sign asset descriptions and policy statements.
     pub(crate) async fn serve_signature_request(&self, body: &[u8]) -> Result<Bytes, CallError> {
         if let Some(description) = body.strip_prefix(FirstDescription::TAG) {
-            return self.serve_statement::<FirstDescription>(description).await;
+            return self.serve_co_sign_request::<FirstDescription>(description).await;
         }
         if let Some(policy) = body.strip_prefix(PolicyStatement::TAG) {
-            return self.serve_statement::<PolicyStatement>(policy).await;
+            return self.serve_co_sign_request::<PolicyStatement>(policy).await;
         }
         let refusal_error =
             |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };

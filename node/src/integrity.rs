@@ -80,15 +80,15 @@ struct IntegrityState {
     startup_files: Option<StartupFiles>,
     startup_file_faults: Vec<String>,
     /// A status message for operators that describes the repair's current step.
-    repair_activity: Option<String>,
-    last_logged_activity: Option<(String, Instant)>,
+    repair_step_message: Option<String>,
+    last_logged_repair_step: Option<(String, Instant)>,
     table_store: Option<Weak<dyn KvStore>>,
     /// The number of planned repairs that were abandoned since the last successful repair.
     abandoned_repair_count: u32,
     /// The holder and expiry time of the repair lease, which allows one node at a time to stop for a planned repair.
     repair_lease: Option<(NodeId, Instant)>,
     /// The peer connections that respond to other nodes' probes during a repair, while the replica is not running.
-    repair_peers: Option<Peers>,
+    peers_during_repair: Option<Peers>,
 }
 
 /// Whether a table repair is planned while the node still works, or forced by unusable tables.
@@ -207,15 +207,15 @@ impl IntegrityTracker {
         offload(compute, move || call(&integrity)).await
     }
 
-    fn set_repair_activity(&self, activity: String) {
+    fn set_repair_step_message(&self, activity: String) {
         let mut state = self.state();
         let should_log =
             |(text, at): &(String, Instant)| *text != activity && at.elapsed() >= REPAIR_PROGRESS_LOG_INTERVAL;
-        if state.last_logged_activity.as_ref().is_none_or(should_log) {
+        if state.last_logged_repair_step.as_ref().is_none_or(should_log) {
             tracing::warn!("this node has corrupt tables. {activity}");
-            state.last_logged_activity = Some((activity.clone(), Instant::now()));
+            state.last_logged_repair_step = Some((activity.clone(), Instant::now()));
         }
-        state.repair_activity = Some(activity);
+        state.repair_step_message = Some(activity);
     }
 
     /// Whether any task still has the previous replica's tables open.

@@ -25,10 +25,10 @@ use sequencer::{MemberFault, NodeId, RaftRole, Sequencer};
 use tokio::time::timeout;
 
 pub(crate) use self::demotion::Demotion;
-pub(crate) use self::history::TransferHistory;
-pub(crate) use self::successor::{LEADERSHIP_OFFER_PREFIX, respond_to_offer};
+pub(crate) use self::history::FailedLeadershipTransfers;
+pub(crate) use self::successor::{LEADERSHIP_OFFER_PREFIX, respond_to_leadership_offer};
 pub(crate) use self::trial::{
-    PROGRESS_REQUEST_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX, respond_to_progress_request,
+    STALL_DIAGNOSIS_PREFIX, StallDiagnosisRequest, TRIAL_DATA_PREFIX, respond_to_stall_diagnosis,
 };
 use crate::connectivity::Connectivity;
 use crate::gateway::DeliveryTracker;
@@ -53,7 +53,7 @@ pub(crate) struct Leadership {
     /// Whether this node has unresolved corruption.
     pub(crate) has_corruption: Box<dyn Fn() -> bool + Send + Sync>,
     pub(crate) preferred_leaders: Vec<NodeId>,
-    pub(crate) transfer_history: TransferHistory,
+    pub(crate) failed_transfers: FailedLeadershipTransfers,
     pub(crate) demotion: Demotion,
 }
 
@@ -84,7 +84,7 @@ impl HandoverReason {
 /// Runs the background tasks that manage leadership. Never returns.
 pub(crate) async fn run_background_tasks(leadership: OpaqueArc<Leadership>) {
     let (history, demotion) = (
-        leadership.transfer_history.record_transfers(&leadership),
+        leadership.failed_transfers.record_transfers(&leadership),
         leadership.demotion.run_recovery_checks(&leadership),
     );
     futures::future::join4(
@@ -127,7 +127,7 @@ fn transfer_timeout(leadership: &Leadership) -> Duration {
 }
 
 /// Returns a warning if `--preferred-leaders` lists a node that is not a member.
-pub(crate) fn preference_warning(leadership: &Leadership) -> Option<String> {
+pub(crate) fn preferred_leaders_warning(leadership: &Leadership) -> Option<String> {
     let members = leadership.sequencer.status().members;
     let non_member = leadership.preferred_leaders.iter().find(|node| members.address(**node).is_none())?;
     (!members.voters.is_empty()).then(|| {
@@ -140,7 +140,7 @@ pub(crate) fn preference_warning(leadership: &Leadership) -> Option<String> {
 pub(crate) fn slow_disk_warning(leadership: &Leadership) -> Option<String> {
     let options = leadership.sequencer.options();
     let sync_time_max = options.vote_timeout() / 2;
-    let sync = leadership.sequencer.sync_time().filter(|sync| *sync > sync_time_max)?;
+    let sync = leadership.sequencer.sustained_log_sync_time().filter(|sync| *sync > sync_time_max)?;
     Some(format!(
         "syncs of the Raft log take {} ms, but the timers allow for {} ms, so commits and elections that need \
          this node are slow. Give it a faster disk, or reduce other load on the disk",

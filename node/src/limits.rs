@@ -110,7 +110,7 @@ pub fn request_limits() -> Vec<Limit> {
         },
         Limit {
             name: "request_ms_max",
-            value: Time(message_limits::MESSAGE_TIMEOUT),
+            value: Time(message_limits::MESSAGE_RECEIVE_TIMEOUT),
             description: "Time to send a request",
         },
         Limit {

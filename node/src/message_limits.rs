@@ -32,7 +32,7 @@ const _: () = assert!(
 );
 const _: () = assert!(REQUEST_BYTES_MAX <= INCOMPLETE_MESSAGES_BYTES_MAX, "the largest request can be collected");
 /// The timeout for receiving a whole message once it has begun. It allows for 9 MiB at 8 Mbit/s.
-pub(crate) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const MESSAGE_RECEIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The retry delay returned to a client whose message is refused at the memory limit.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The size of a gRPC message prefix: a one-byte compression flag and a four-byte length.
@@ -176,7 +176,7 @@ impl<B: Body<Data = Bytes, Error: fmt::Display> + Unpin> Body for MeteredBody<B>
             Poll::Ready(None) => Poll::Ready(None),
             Poll::Pending if self.incomplete_bytes == 0 && self.framing.is_some() => Poll::Pending,
             Poll::Pending => {
-                let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(MESSAGE_TIMEOUT)));
+                let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(MESSAGE_RECEIVE_TIMEOUT)));
                 deadline.as_mut().poll(context).map(|()| Some(Err(timeout_status())))
             }
         }
@@ -192,7 +192,7 @@ impl<B: Body<Data = Bytes, Error: fmt::Display> + Unpin> Body for MeteredBody<B>
 }
 
 fn timeout_status() -> Status {
-    Problem::bad_request("message", format!("was not received completely within {MESSAGE_TIMEOUT:?}")).into()
+    Problem::bad_request("message", format!("was not received completely within {MESSAGE_RECEIVE_TIMEOUT:?}")).into()
 }
 
 /// Converts a failure to receive a message into a `Problem`, searching the error's source chain for the cause.
@@ -284,7 +284,8 @@ mod tests {
             MessageLimits::default().meter_grpc_stream(chunked_body(&half[..9], 3, true)).collect().await.unwrap_err();
         assert_eq!(Problem::from(stalled).kind, ProblemKind::BadRequest);
         let mut idle = MessageLimits::default().meter_grpc_stream(chunked_body(&half, 3, true));
-        let ended = tokio::time::timeout(MESSAGE_TIMEOUT * 10, async { while idle.frame().await.is_some() {} }).await;
+        let ended =
+            tokio::time::timeout(MESSAGE_RECEIVE_TIMEOUT * 10, async { while idle.frame().await.is_some() {} }).await;
         assert!(ended.is_err());
     }
 }

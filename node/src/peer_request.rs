@@ -10,7 +10,7 @@ use sequencer::NodeId;
 
 use crate::connectivity::{self, ConnectivityRequest};
 use crate::integrity::{RepairPeerRequest, SURVEY};
-use crate::leadership::{LEADERSHIP_OFFER_PREFIX, PROGRESS_REQUEST_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX};
+use crate::leadership::{LEADERSHIP_OFFER_PREFIX, STALL_DIAGNOSIS_PREFIX, StallDiagnosisRequest, TRIAL_DATA_PREFIX};
 use crate::network::TrafficClass;
 use crate::peers::{Peers, REMOVAL_INQUIRY, strip_envelope};
 use crate::restore_guard::LINEAGE_QUERY_PREFIX;
@@ -39,15 +39,15 @@ pub(crate) enum PeerRequest {
     StateTransfer(Option<StateRequest>),
     Repair(RepairPeerRequest),
     /// Asks whether this node can take over as leader. The payload is the leader's list of preferred leaders.
-    LeadershipOffer(Option<Vec<NodeId>>),
+    OfferLeadershipToVoter(Option<Vec<NodeId>>),
     /// Asks this node to report the bundles that it could not deliver to the leader, or to test its replication speed.
-    ReplicationProgress(Option<ProgressRequest>),
+    StallDiagnosis(Option<StallDiagnosisRequest>),
     /// Test data that another voter sends to measure replication speed. This node acknowledges the data after syncing
     /// its log.
     ReplicationTrialData,
     /// Asks for evidence that the sender was removed from the cluster. The payload is the number of the first
     /// governor-signed change to return.
-    RemovalInquiry(Option<u64>),
+    RemovalEvidenceQuery(Option<u64>),
 }
 
 impl PeerRequest {
@@ -78,13 +78,13 @@ impl PeerRequest {
         } else if SURVEY.matches(body) {
             Self::Repair(SURVEY.decode(body).unwrap_or(RepairPeerRequest::GetReport))
         } else if LEADERSHIP_OFFER_PREFIX.matches(body) {
-            Self::LeadershipOffer(LEADERSHIP_OFFER_PREFIX.decode(body))
-        } else if PROGRESS_REQUEST_PREFIX.matches(body) {
-            Self::ReplicationProgress(PROGRESS_REQUEST_PREFIX.decode(body))
+            Self::OfferLeadershipToVoter(LEADERSHIP_OFFER_PREFIX.decode(body))
+        } else if STALL_DIAGNOSIS_PREFIX.matches(body) {
+            Self::StallDiagnosis(STALL_DIAGNOSIS_PREFIX.decode(body))
         } else if TRIAL_DATA_PREFIX.matches(body) {
             Self::ReplicationTrialData
         } else if REMOVAL_INQUIRY.matches(body) {
-            Self::RemovalInquiry(REMOVAL_INQUIRY.decode(body))
+            Self::RemovalEvidenceQuery(REMOVAL_INQUIRY.decode(body))
         } else {
             Self::Probe
         }
@@ -104,7 +104,7 @@ impl PeerRequest {
     }
 
     /// Whether the request may hold log entries or a bundle.
-    pub(crate) const fn carries_entries(&self) -> bool {
+    pub(crate) const fn may_carry_log_entries(&self) -> bool {
         matches!(
             self,
             Self::Sequencer(Method::RaftAppend)
@@ -140,8 +140,8 @@ mod tests {
             (b"\xffvouch\xff\x01\x02", "StateTransfer(Some(ExportOfferedSnapshot))"),
             (b"\xffvouch\xff\x01\x63", "StateTransfer(None)"),
             (b"\xffrepair\xff\x01\x01\x07\0\0\0\0\0\0\0", "Repair(AcquireLease(7))"),
-            (b"\xfflead?\xff\x01\x01\0\0\0\x07\0\0\0\0\0\0\0", "LeadershipOffer(Some([7]))"),
-            (b"\xffremoved?\x01\x07\0\0\0\0\0\0\0", "RemovalInquiry(Some(7))"),
+            (b"\xfflead?\xff\x01\x01\0\0\0\x07\0\0\0\0\0\0\0", "OfferLeadershipToVoter(Some([7]))"),
+            (b"\xffremoved?\x01\x07\0\0\0\0\0\0\0", "RemovalEvidenceQuery(Some(7))"),
         ] {
             let request = PeerRequest::decode_prefixed(body);
             assert_eq!(format!("{request:?}"), expected);

@@ -91,7 +91,7 @@ struct PeersInner {
     options: PeerOptions,
     dependencies: PeersDependencies,
     /// The history of process starts recorded on this node's disk, which lets peers detect a rollback or a clone.
-    disk_lineage: DiskStartupHistory,
+    disk_history: DiskStartupHistory,
     raft_vote_at_startup: (u64, NodeId),
     /// The Raft status, which is set once the sequencer runs.
     status: OnceLock<watch::Receiver<Status>>,
@@ -99,9 +99,9 @@ struct PeersInner {
     /// The reason why the node must exit: its durably recorded exclusion from the cluster, or a disk fault.
     exit_reason: watch::Sender<Option<String>>,
     /// Notified when a new process is seen for a member.
-    member_started: Notify,
+    new_member_process_signal: Notify,
     /// Notified when a member is found at a new address.
-    member_moved: Notify,
+    member_address_change_signal: Notify,
     refusal_log: RefusalLog,
     tasks: TaskGroup,
 }
@@ -110,9 +110,9 @@ struct PeersInner {
 struct PeersState {
     node_record: NodeRecord,
     peers: BTreeMap<NodeId, PeerState>,
-    first_election: FirstElectionDelay,
+    first_election_delay: FirstElectionDelay,
     /// Whether the other voters are being asked about this node's removal.
-    is_checking_removal: bool,
+    is_checking_own_removal: bool,
     /// Whether this instance has stopped accepting messages, because a new [`Peers`] instance is about to take over the
     /// persistent node record.
     is_closed: bool,
@@ -154,7 +154,7 @@ struct PeerState {
     is_searching_for_address: bool,
     /// Whether the peer runs an older binary that does not support envelopes (the headers that identify a message's
     /// sender).
-    is_older_binary: bool,
+    lacks_envelope_support: bool,
     /// The peer's HTTP address, once known. The string is empty if the peer has none.
     http_address: Option<String>,
 }
@@ -193,19 +193,19 @@ impl Peers {
         Ok(Ok(Self(Arc::new(PeersInner {
             options,
             dependencies,
-            disk_lineage: disk,
+            disk_history: disk,
             raft_vote_at_startup: extent.vote_term_and_node,
             status: OnceLock::new(),
             state: Mutex::new(PeersState {
                 node_record: record,
                 peers: BTreeMap::new(),
-                first_election,
-                is_checking_removal: false,
+                first_election_delay: first_election,
+                is_checking_own_removal: false,
                 is_closed: false,
             }),
             exit_reason: watch::Sender::new(None),
-            member_started: Notify::new(),
-            member_moved: Notify::new(),
+            new_member_process_signal: Notify::new(),
+            member_address_change_signal: Notify::new(),
             refusal_log: RefusalLog::default(),
             tasks: TaskGroup::current().unwrap_or_default(),
         }))))
@@ -230,7 +230,7 @@ impl Peers {
     /// true before protocol 6.
     pub fn is_process_start_registered(&self) -> bool {
         self.incarnation().is_none()
-            || self.applied_cluster().registered_process_start(self.id()) == Some(self.0.disk_lineage.current_start)
+            || self.applied_cluster().registered_process_start(self.id()) == Some(self.0.disk_history.current_start)
     }
 
     /// Returns the reason why this process is excluded from the cluster, if it is.
@@ -344,7 +344,7 @@ impl Peers {
 
     /// The index after the last entry of this node's log.
     pub(crate) fn log_end_index(&self) -> u64 {
-        self.status().last_log_index.map_or(self.0.disk_lineage.log_end_index, |last| last + 1)
+        self.status().last_log_index.map_or(self.0.disk_history.log_end_index, |last| last + 1)
     }
 
     /// Returns the ids of the other voters. Uses the applied membership just after startup, until the sequencer has
@@ -357,7 +357,11 @@ impl Peers {
 
     /// Whether this node may vote for `candidate` yet. Votes are delayed in the first election after startup.
     fn may_vote_for(&self, state: &PeersState, candidate: NodeId) -> bool {
-        state.first_election.may_vote_for(candidate, (self.id(), self.log_end_index()), self.other_voters().into_iter())
+        state.first_election_delay.may_vote_for(
+            candidate,
+            (self.id(), self.log_end_index()),
+            self.other_voters().into_iter(),
+        )
     }
 
     /// Persists this node's `NodeRecord` in the background. The node then exits if the write fails, or if the record

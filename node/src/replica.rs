@@ -114,7 +114,7 @@ impl Replica {
 
     /// Whether enough validators are usable to certify a bundle, counting this node and its standby validators. The
     /// check sends no network request.
-    pub fn can_get_certificates(&self) -> bool {
+    pub fn has_enough_validators(&self) -> bool {
         !matches!(
             self.validator_pool().certificate_availability(&self.state().configuration().validators),
             CertificateAvailability::Insufficient { .. }
@@ -284,8 +284,10 @@ impl Replica {
 
     /// Locks the governed settings on the leader, and returns the guard with a log entry id. While the guard is held,
     /// the applied settings are up to date, and no governor-signed change can be sequenced in that entry's term.
-    pub(crate) async fn lock_settings(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, EntryId), MemberFault> {
-        gateway::lock_settings(&self.0.dependencies).await
+    pub(crate) async fn lock_governed_settings(
+        &self,
+    ) -> Result<(tokio::sync::MutexGuard<'_, ()>, EntryId), MemberFault> {
+        gateway::lock_governed_settings(&self.0.dependencies).await
     }
 
     /// Commits an update of the restore hold, which blocks parties' access after the ledger is restored from a backup.

@@ -39,7 +39,7 @@ pub struct ReplicaOptions {
     /// The amount of in-memory changes that triggers a flush to disk.
     pub flush_thresholds: FlushThresholds,
     /// The memory limit, in bytes, of the filter that lets history lookups skip disk reads.
-    pub history_filter_bytes: usize,
+    pub history_bloom_filter_bytes_max: usize,
     /// The maximum size of a log entry that is decoded and checked inline. Larger entries are handed to worker threads.
     pub inline_entry_bytes_max: usize,
     /// The newest protocol version that the replica supports.

@@ -64,7 +64,7 @@ impl RestoreLineage {
     }
 
     /// Whether the other node belongs to a separate restore of the same original cluster.
-    fn competes_with(&self, other: &Self) -> bool {
+    fn is_competing_restore(&self, other: &Self) -> bool {
         let is_same_cluster = match self.incarnation.zip(other.incarnation) {
             Some((local, other)) => local == other,
             None => {
@@ -108,9 +108,9 @@ pub enum RestoreBlockReason {
 
 /// Blocks writes while another restore of the same ledger may be running. Clones share the state.
 #[derive(Debug, Clone, Default)]
-pub struct RestoreGuard(Arc<RwLock<Option<RestoreBlockReason>>>);
+pub struct RestoreConflictGuard(Arc<RwLock<Option<RestoreBlockReason>>>);
 
-impl RestoreGuard {
+impl RestoreConflictGuard {
     /// Starts checking for competing restores, in the caller's task group. `transport` must not add envelopes (identity
     /// headers), which another cluster would refuse.
     pub(crate) fn start(
@@ -155,8 +155,9 @@ impl RestoreGuard {
                     .is_ok_and(|handshake| handshake.stage == StartupStage::OpeningDisk)
                 {
                     is_opening = true;
-                } else if let Some(other) =
-                    LINEAGE_QUERY_PREFIX.decode::<RestoreLineage>(&response).filter(|other| local.competes_with(other))
+                } else if let Some(other) = LINEAGE_QUERY_PREFIX
+                    .decode::<RestoreLineage>(&response)
+                    .filter(|other| local.is_competing_restore(other))
                 {
                     conflicts.insert(at.clone(), other.node_id_and_key.0);
                 } else {
@@ -216,7 +217,7 @@ mod tests {
             ("a restore of a later backup", lineage(9, &[9], &[1, 2, 3, 4, 5, 6]), true),
         ];
         for (name, other, competes) in table {
-            assert_eq!(local.competes_with(&other), competes, "{name}");
+            assert_eq!(local.is_competing_restore(&other), competes, "{name}");
         }
     }
 }

@@ -49,7 +49,7 @@ impl RoundTrips {
 
     /// Estimates the network latency of committing a write through this node. A follower uses its own round-trip time
     /// to a quorum as the estimate for the leader's.
-    pub(crate) fn commit_delay(&self, status: &Status) -> Duration {
+    pub(crate) fn estimated_commit_latency(&self, status: &Status) -> Duration {
         let (by_member, voters) = (self.by_member(), &status.members.voters);
         let mut to_voters: Vec<Duration> = voters.keys().filter_map(|voter| by_member.get(voter).copied()).collect();
         to_voters.sort_unstable();

@@ -145,7 +145,7 @@ impl LedgerMachine {
             .map(|applied| applied.membership)
             .unwrap_or_default();
         let heads = watch::Sender::new(state.head());
-        let attestations = watch::Sender::new(state.proof_status().attestation_count);
+        let attestations = watch::Sender::new(state.proof_progress().attestation_count);
         let flush = Arc::new(BackgroundFlush::new(&*entropy));
         let membership = Mutex::new(membership);
         let cluster = watch::Sender::new(Arc::new(applied_cluster(&state)?));
@@ -210,7 +210,7 @@ impl LedgerMachine {
         for group in entries.chunks(VERIFICATION_BATCH_ENTRIES_MAX) {
             if group.len() > 1 {
                 self.state.verify_certificates(
-                    group.iter().filter_map(|entry| small_entry_payload(entry, self.lookahead.inline_bytes_max)),
+                    group.iter().filter_map(|entry| small_entry_payload(entry, self.lookahead.inline_entry_bytes_max)),
                 );
             }
             for step in group.chunks(if is_catching_up { ahead } else { 1 }) {
@@ -447,7 +447,9 @@ impl Machine for LedgerMachine {
 
     fn on_append(&self, index: u64, entry: &Bytes) {
         self.lookahead.schedule(index, entry);
-        if entry.len() <= self.lookahead.inline_bytes_max && index == self.next_apply_index.load(Ordering::Relaxed) {
+        if entry.len() <= self.lookahead.inline_entry_bytes_max
+            && index == self.next_apply_index.load(Ordering::Relaxed)
+        {
             let (state, entry) = (Arc::clone(&self.state), entry.clone());
             drop(seams::tasks::spawn(async move {
                 // Yield first, so that the tasks that replicate the entry to the followers are not delayed.
@@ -459,7 +461,8 @@ impl Machine for LedgerMachine {
 
     fn try_apply(&self, entry: &CommittedEntry) -> Result<Option<Bytes>, MachineFault> {
         let has_room = || self.state.overlay_memory_percent() < UNFLUSHED_PERCENT_OF_THRESHOLD_MAX;
-        let Some(bytes) = small_entry_payload(entry, self.lookahead.inline_bytes_max).filter(|_| has_room()) else {
+        let Some(bytes) = small_entry_payload(entry, self.lookahead.inline_entry_bytes_max).filter(|_| has_room())
+        else {
             return Ok(None);
         };
         let (began, before) = (Instant::now(), self.state.head());
@@ -497,7 +500,7 @@ impl Machine for LedgerMachine {
         *self.encoded_membership.lock() = applied.membership.clone();
         self.publish_cluster()?;
         self.heads.send_replace(self.state.head());
-        self.attestation_count.send_replace(self.state.proof_status().attestation_count);
+        self.attestation_count.send_replace(self.state.proof_progress().attestation_count);
         Ok(applied)
     }
 }

@@ -1,7 +1,7 @@
 //! Transfers ledger state between nodes. On a governed ledger, a node does not trust a state that only one member has
 //! signed (docs/decisions/0015-co-signed-state-transfer.md).
 //!
-//! The [`gate`] module defers the leader's snapshot, and also the leader's log entries if this node is empty. The node
+//! The [`snapshot_deferral`] module defers the leader's snapshot, and also the leader's log entries if this node is empty. The node
 //! then finds the members that it trusts ([`cosigners`]), and asks the leader to make all members export their state.
 //! Each member signs the hashes of its export ([`serve`]), and the node downloads the rows that two members have signed
 //! ([`fetch`]). A repair of corrupt tables uses the same transfer.
@@ -10,7 +10,7 @@
 //! never from an offered state.
 
 mod messages;
-mod gate;
+mod snapshot_deferral;
 mod cosigners;
 mod fetch;
 mod download;

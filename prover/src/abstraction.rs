@@ -14,7 +14,7 @@ use ledger::{AssetType, Party, Quantity, RecordedOutcome, Rejection, Transaction
 
 use crate::index::{BatchIndex, IndexedTransaction, OccurrenceKind, is_command};
 use crate::pattern::{
-    AccessRole, AmountKind, BalancePattern, BalanceTerm, ClaimedExecution, GroupCompleteness, GroupPattern,
+    AccessRole, AmountKind, AmountPattern, BalancePattern, ClaimedExecution, GroupCompleteness, GroupPattern,
     MemberOutcome, MemberPattern, Pattern, RealTimeOrderPattern, RelativeIndex, TransactionPattern, sorted_set,
 };
 
@@ -139,7 +139,7 @@ pub(crate) fn for_each_obligation(
         for (member, number) in unit.clone().enumerate() {
             let entry = transactions[member].entry;
             let claim = match &group {
-                None => individual_result(entry),
+                None => execution_result_ignoring_group(entry),
                 Some(group) if is_observable => group.members[member].result,
                 Some(_) => ClaimedExecution::Skipped,
             };
@@ -177,10 +177,10 @@ fn transaction_obligation(
         facts::expiry_violation(input, chunk.log_time).map(|expiry| (claimed.compare_to_failed_access(access), expiry))
     };
     let pattern = TransactionPattern {
-        is_admissible: replay_accepts || facts::is_admissible(chunk, entry),
+        passes_stateless_validation: replay_accepts || facts::passes_stateless_validation(chunk, entry),
         outcome_matches_transaction: facts::outcome_matches_transaction(index, number),
         is_expired: body.valid_until <= chunk.log_time,
-        is_head_unknown: body.seen_head.is_some_and(|seen| entry.observed_root != Some(seen.log_root)),
+        is_signed_head_unknown: body.seen_head.is_some_and(|seen| entry.observed_root != Some(seen.log_root)),
         expiry_violations: sorted_set(inputs.iter().enumerate().filter_map(untimely)),
         claimed_result: claimed.claim,
         failed_access_role: claimed
@@ -248,11 +248,14 @@ fn balance_obligation(number: usize, amounts: &[AssetFlow]) -> ProofObligation {
         }
     }
     let terms =
-        amounts.iter().map(|it| BalanceTerm { kind: it.kind, is_negative: it.quantity.is_negative() }).collect();
+        amounts.iter().map(|it| AmountPattern { kind: it.kind, is_negative: it.quantity.is_negative() }).collect();
     let numbers = amounts.iter().map(|it| it.quantity.minor_units()).collect();
     ProofObligation {
         concrete_values: numbers,
-        ..ProofObligation::new(Pattern::Balance(BalancePattern { is_conserved: inflow == outflow, terms }), number)
+        ..ProofObligation::new(
+            Pattern::Balance(BalancePattern { is_conserved: inflow == outflow, amounts: terms }),
+            number,
+        )
     }
 }
 
@@ -274,7 +277,7 @@ fn has_complete_observations(group: &GroupPattern, unit: &[IndexedTransaction<'_
 fn member_patterns(entries: &[&Entry], completeness: GroupCompleteness) -> Vec<MemberPattern> {
     let (blamed, mut is_running) = (blamed_member(entries), completeness == GroupCompleteness::Complete);
     let pattern = |(member, entry)| {
-        let result = if is_running { individual_result(entry) } else { ClaimedExecution::Skipped };
+        let result = if is_running { execution_result_ignoring_group(entry) } else { ClaimedExecution::Skipped };
         is_running = result == ClaimedExecution::Passes;
         MemberPattern { result, is_failure_cause: blamed == Some(member), outcome: member_outcome(entry) }
     };
@@ -283,7 +286,7 @@ fn member_patterns(entries: &[&Entry], completeness: GroupCompleteness) -> Vec<M
 
 /// Returns the execution result that an executed transaction's recorded outcome implies, ignoring failures of other
 /// atomic group members.
-fn individual_result(entry: &Entry) -> ClaimedExecution {
+fn execution_result_ignoring_group(entry: &Entry) -> ClaimedExecution {
     match (&entry.outcome, member_outcome(entry)) {
         (RecordedOutcome::Rejected(reason), MemberOutcome::Rejected) => ClaimedExecution::Fails(reason.code()),
         _ => ClaimedExecution::Passes,

@@ -115,7 +115,7 @@ pub struct AttesterDependencies {
     /// The provers from which a checkpoint is downloaded if the nodes have pruned a needed batch.
     pub checkpoint_sources: Vec<Arc<dyn CheckpointSource>>,
     /// The archive from which pruned batches are read.
-    pub archive: Option<Arc<dyn LogArchive>>,
+    pub log_archive: Option<Arc<dyn LogArchive>>,
 }
 
 /// Another prover of the same ledger, from which checkpoints can be downloaded.
@@ -142,7 +142,7 @@ impl AttesterDependencies {
             entropy: Arc::new(OsEntropy),
             checks_synchronously: false,
             checkpoint_sources: Vec::new(),
-            archive: None,
+            log_archive: None,
         })
     }
 
@@ -202,7 +202,7 @@ impl Attester {
             tracing::info!(taken = was_imported, copy = %checkpoint.display(), "read a prover checkpoint");
         }
         let cluster_client =
-            dependencies.client_builder(options.cluster).connect()?.with_archive(dependencies.archive.clone());
+            dependencies.client_builder(options.cluster).connect()?.with_archive(dependencies.log_archive.clone());
         let node = |((address, _), client): (&(String, _), Client)| NodeClient { address: address.clone(), client };
         let nodes: Vec<NodeClient> =
             dependencies.named_node_clients.iter().zip(cluster_client.each(NODE_TIMEOUT)).map(node).collect();

@@ -96,13 +96,13 @@ fn entry_bytes(pattern: &Pattern) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pattern::{AmountKind, BalancePattern, BalanceTerm};
+    use crate::pattern::{AmountKind, AmountPattern, BalancePattern};
 
     #[test]
     fn the_cache_stays_within_its_byte_limit_and_keeps_patterns_in_use() {
         let pattern = |terms: usize| {
-            let term = BalanceTerm { kind: AmountKind::Input, is_negative: false };
-            Pattern::Balance(BalancePattern { is_conserved: true, terms: vec![term; terms] })
+            let term = AmountPattern { kind: AmountKind::Input, is_negative: false };
+            Pattern::Balance(BalancePattern { is_conserved: true, amounts: vec![term; terms] })
         };
         let mut cache = PatternCache::new(10_000);
         for terms in 0..1_500 {

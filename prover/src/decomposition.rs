@@ -19,10 +19,10 @@ pub struct Decomposition {
     pub patterns: Vec<UsedPattern>,
     /// The distinct proof obligations selected for a spot check of the pattern cache. They are proved again in full,
     /// with their concrete values.
-    pub audited_obligations: Vec<ProofObligation>,
+    pub cache_audit_obligations: Vec<ProofObligation>,
     /// The error, if the evidence is too malformed for all of its obligations to be extracted.
     pub evidence_error: Option<Finding>,
-    pub(crate) component_count: usize,
+    pub(crate) connected_component_count: usize,
     pub(crate) duration: Duration,
 }
 
@@ -32,7 +32,7 @@ pub struct UsedPattern {
     /// The canonical pattern.
     pub pattern: Pattern,
     /// The first obligation that has this pattern.
-    pub first_instance: Arc<ProofObligation>,
+    pub first_obligation: Arc<ProofObligation>,
     /// For each proof obligation that uses this pattern, the index of the obligation's first transaction in the batch.
     pub first_transaction_index_per_use: Vec<usize>,
 }
@@ -56,7 +56,8 @@ impl Decomposition {
         audit_every: u64,
     ) -> Result<(), Finding> {
         let index = BatchIndex::from_chunks(chunks)?;
-        self.component_count = index.connected_component_indexes().into_iter().max().map_or(0, |last| last + 1);
+        self.connected_component_count =
+            index.connected_component_indexes().into_iter().max().map_or(0, |last| last + 1);
         let sequences = index.transactions.iter().map(|transaction| transaction.entry.sequence.get());
         let is_audited: Vec<bool> = sequences.map(|it| it.saturating_add(1).is_multiple_of(audit_every)).collect();
         let mut audited_instances = HashSet::new();
@@ -65,7 +66,7 @@ impl Decomposition {
             if is_audited.get(instance.first_transaction_index) == Some(&true)
                 && audited_instances.insert((instance.pattern.clone(), instance.concrete_values.clone()))
             {
-                self.audited_obligations.push(instance.clone());
+                self.cache_audit_obligations.push(instance.clone());
             }
             let mut shared_instance = None;
             instance.pattern.for_each_canonical(|pattern| {
@@ -74,7 +75,7 @@ impl Decomposition {
                     positions.insert(pattern.clone(), self.patterns.len());
                     self.patterns.push(UsedPattern {
                         pattern: pattern.clone(),
-                        first_instance: first,
+                        first_obligation: first,
                         first_transaction_index_per_use: Vec::new(),
                     });
                     self.patterns.len() - 1

@@ -28,7 +28,7 @@ pub fn encode(pattern: &Pattern) -> Formula {
 
 /// Encodes a proof obligation as a formula with its concrete amounts and log positions.
 #[must_use]
-pub fn encode_instance(instance: &ProofObligation) -> Formula {
+pub fn encode_with_concrete_values(instance: &ProofObligation) -> Formula {
     encode_with_names(instance, &SymbolNames::default())
 }
 
@@ -141,14 +141,14 @@ impl Encoder<'_> {
     }
 
     fn encode_transaction(&mut self, pattern: &TransactionPattern) {
-        let is_admissible = self.assume_bool("admissible", pattern.is_admissible);
+        let is_admissible = self.assume_bool("admissible", pattern.passes_stateless_validation);
         self.require(Admission, &is_admissible, "it fails stateless validation");
         let details_match = self.assume_bool("details_match", pattern.outcome_matches_transaction);
         self.require(Outcome, &details_match, "the details of its outcome do not match it");
         let claimed_result = self.encode_claimed_result(0, pattern.claimed_result, int_literal(0));
         let facts = [
             (rules::TRANSACTION_EXPIRED_CODE, self.assume_bool("expired", pattern.is_expired)),
-            (rules::HEAD_UNKNOWN_CODE, self.assume_bool("head_unknown", pattern.is_head_unknown)),
+            (rules::HEAD_UNKNOWN_CODE, self.assume_bool("head_unknown", pattern.is_signed_head_unknown)),
         ];
         // Assume that a claimed rejection for insufficient or fragmented funds is true, and check only its precedence
         // over other rejections. The evidence does not list the outputs needed to verify it.
@@ -220,7 +220,7 @@ impl Encoder<'_> {
                 ObjectUse::from_role(role).apply(&int_literal(state), &bool_literal(true), &int_literal(2)),
             )
         });
-        for (index, term) in pattern.terms.iter().enumerate() {
+        for (index, term) in pattern.amounts.iter().enumerate() {
             let amount = self.next_literal_or_variable(&format!("amount_{index}"));
             self.assume_relation(amount.lt(0), term.is_negative);
             let (side, states) = match term.kind {
@@ -253,7 +253,7 @@ impl Encoder<'_> {
 
     fn encode_group(&mut self, pattern: &GroupPattern) {
         let complete = self.assume_bool("complete", pattern.completeness == GroupCompleteness::Complete);
-        let (mut run, mut failures) = (GroupExecution { is_running: complete.clone() }, Vec::new());
+        let (mut run, mut failures) = (GroupExecution { can_still_commit: complete.clone() }, Vec::new());
         for (index, member) in pattern.members.iter().enumerate() {
             let code =
                 self.define_int(&format!("{}_result", self.transaction_name(index)), &result_code(member.result));
@@ -268,7 +268,7 @@ impl Encoder<'_> {
         }
         for (index, member) in pattern.members.iter().enumerate() {
             let is_right = match member.outcome {
-                MemberOutcome::Committed => run.is_running.clone(),
+                MemberOutcome::Committed => run.can_still_commit.clone(),
                 MemberOutcome::Rejected => failures[index].clone(),
                 MemberOutcome::OtherMemberRejected(code) => {
                     let blamed_member = pattern

@@ -12,7 +12,7 @@ use crate::abstraction::{
 use crate::decomposition::Decomposition;
 use crate::encode::{SymbolNames, encode, encode_with_names};
 use crate::formula::Formula;
-use crate::index::{BatchIndex, ObjectName};
+use crate::index::{BatchIndex, ObjectIdentity};
 use crate::lemmas::lemmas;
 use crate::pattern::{AccessRole, ENCODER_VERSION, Pattern};
 
@@ -84,9 +84,9 @@ pub fn pattern_files(chunks: &[&Chunk]) -> Result<Vec<SmtFile>, Finding> {
         );
         script.add_comment(&format!(
             "The first use is all or part of this obligation:\n{}",
-            describe_obligation(&index, &used.first_instance)
+            describe_obligation(&index, &used.first_obligation)
         ));
-        for transaction in used.first_instance.transaction_index_per_element(&index).into_iter().flatten() {
+        for transaction in used.first_obligation.transaction_index_per_element(&index).into_iter().flatten() {
             script.add_comment(&describe_transaction(&index, transaction));
         }
         script.add_formula("", &encode(&used.pattern), &[]);
@@ -132,9 +132,9 @@ fn describe_obligation(index: &BatchIndex<'_>, instance: &ProofObligation) -> St
 }
 
 fn describe_history(index: &BatchIndex<'_>, object: usize) -> String {
-    let title = match index.objects[object].name {
-        ObjectName::Output(output) => format!("The history of output {}", output.id),
-        ObjectName::TermsOrNote(key) => format!("The history of the terms or note {key}"),
+    let title = match index.objects[object].identity {
+        ObjectIdentity::Output(output) => format!("The history of output {}", output.id),
+        ObjectIdentity::TermsOrNote(key) => format!("The history of the terms or note {key}"),
     };
     let lines = index.accessing_transactions(object).map(|(transaction, role)| {
         let action = match role {

@@ -26,7 +26,7 @@ pub struct GraphNode {
     /// The length of the longest chain of transactions that must precede this transaction.
     pub dependency_depth: usize,
     /// The index of the transaction's connected component.
-    pub component_index: usize,
+    pub connected_component_index: usize,
 }
 
 /// The dependencies between transactions.
@@ -43,7 +43,7 @@ pub struct Graph {
     /// The number of dependency levels, which is the depth of the graph.
     pub dependency_level_count: usize,
     /// Number of connected components.
-    pub component_count: usize,
+    pub connected_component_count: usize,
 }
 
 impl Graph {
@@ -69,7 +69,7 @@ impl Graph {
             }
         }
         for (node, transaction) in nodes.iter_mut().zip(&index.transactions) {
-            node.component_index = components[transaction.submission_index];
+            node.connected_component_index = components[transaction.submission_index];
         }
         Ok(Self {
             nodes,
@@ -77,7 +77,7 @@ impl Graph {
             critical_path: dependencies.critical_path(),
             parallelism_max: dependencies.width(),
             dependency_level_count: levels.len(),
-            component_count: components.iter().max().map_or(0, |last| last + 1),
+            connected_component_count: components.iter().max().map_or(0, |last| last + 1),
         })
     }
 
@@ -98,7 +98,7 @@ fn graph_node(entry: &Entry) -> GraphNode {
         rejection_name,
         conflict_winner: lost_to,
         dependency_depth: 0,
-        component_index: 0,
+        connected_component_index: 0,
     }
 }
 

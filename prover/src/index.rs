@@ -36,13 +36,13 @@ pub(crate) struct IndexedTransaction<'a> {
 
 #[derive(Debug)]
 pub(crate) struct IndexedObject<'a> {
-    pub(crate) name: ObjectName<'a>,
+    pub(crate) identity: ObjectIdentity<'a>,
     /// The indexes in `BatchIndex::object_occurrences` of the object's first and last occurrence in the evidence.
     first_and_last_occurrence: Option<(usize, usize)>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum ObjectName<'a> {
+pub(crate) enum ObjectIdentity<'a> {
     /// An output, with its entry in the first chunk that touches it.
     Output(&'a Touched),
     /// A set of trade terms or a note, identified by the key under which the ledger records its use.
@@ -126,7 +126,8 @@ impl<'a> BatchIndex<'a> {
         let new = self.objects.len();
         let object = if needs_ids { *self.objects_by_output_id.entry(&output.id).or_insert(new) } else { new };
         if object == new {
-            self.objects.push(IndexedObject { name: ObjectName::Output(output), first_and_last_occurrence: None });
+            self.objects
+                .push(IndexedObject { identity: ObjectIdentity::Output(output), first_and_last_occurrence: None });
         } else if self.output(object).is_some_and(|it| (it.origin, it.contract) == (output.origin, output.contract)) {
             self.add_occurrence(object, OccurrenceKind::ChunkBoundaryState(&output.before));
         } else {
@@ -169,15 +170,17 @@ impl<'a> BatchIndex<'a> {
 
     fn add_terms_and_notes(&mut self, entry: &Entry, terms_settle_once: bool) {
         let body = &entry.received.transaction().body;
-        let terms = rules::settle_flags_by_terms(&body.intent).into_iter().filter(|_| terms_settle_once);
+        let terms = rules::proposed_or_settled_terms(&body.intent).into_iter().filter(|_| terms_settle_once);
         let terms = terms
             .map(|(key, settles)| (key, if settles { AccessRole::SettledTerms } else { AccessRole::ProposedTerms }));
         for (key, role) in
             terms.chain(notes::note_indexes_by_id(body).into_keys().map(|id| (id.index_key(), AccessRole::Note)))
         {
             let object = *self.objects_by_terms_or_note_id.entry(key).or_insert_with(|| {
-                self.objects
-                    .push(IndexedObject { name: ObjectName::TermsOrNote(key), first_and_last_occurrence: None });
+                self.objects.push(IndexedObject {
+                    identity: ObjectIdentity::TermsOrNote(key),
+                    first_and_last_occurrence: None,
+                });
                 self.objects.len() - 1
             });
             self.add_access(object, role);
@@ -202,9 +205,9 @@ impl<'a> BatchIndex<'a> {
     }
 
     pub(crate) fn output(&self, object: usize) -> Option<&'a Touched> {
-        match self.objects[object].name {
-            ObjectName::Output(output) => Some(output),
-            ObjectName::TermsOrNote(_) => None,
+        match self.objects[object].identity {
+            ObjectIdentity::Output(output) => Some(output),
+            ObjectIdentity::TermsOrNote(_) => None,
         }
     }
 

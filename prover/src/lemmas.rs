@@ -42,7 +42,7 @@ pub fn lemmas() -> Vec<Lemma> {
         serial::serial_execution_step_lemma(),
         serial::serial_execution_end_lemma(),
         serial::history_splitting_lemma(),
-        serial::real_time_lemma(),
+        serial::real_time_order_lemma(),
     ]
 }
 

@@ -56,7 +56,7 @@ impl Pattern {
                 None => visit(self),
             },
             Self::Balance(full) => {
-                visit(&Self::Balance(BalancePattern { terms: sorted_set(full.terms.iter().copied()), ..*full }))
+                visit(&Self::Balance(BalancePattern { amounts: sorted_set(full.amounts.iter().copied()), ..*full }))
             }
             Self::Group(full) => {
                 let mut members = full.members.clone();
@@ -96,7 +96,7 @@ impl Pattern {
         match self {
             Self::History(pattern) => size_of_val(pattern.events.as_slice()),
             Self::Transaction(pattern) => size_of_val(pattern.expiry_violations.as_slice()),
-            Self::Balance(pattern) => size_of_val(pattern.terms.as_slice()),
+            Self::Balance(pattern) => size_of_val(pattern.amounts.as_slice()),
             Self::Group(pattern) => size_of_val(pattern.members.as_slice()),
             Self::PolicyOrder(pattern) => size_of_val(pattern.accesses.as_slice()),
             Self::Quorum(pattern) => size_of_val(pattern.key_count_per_class.as_slice()),
@@ -121,14 +121,14 @@ pub(crate) fn sorted_set<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct TransactionPattern {
     /// Whether the transaction passes stateless validation, apart from the rules that a [`BalancePattern`] covers.
-    pub is_admissible: bool,
+    pub passes_stateless_validation: bool,
     /// Whether the ids and times in the outcome match the transaction and, for a command, the consumed outputs are a
     /// valid selection.
     pub outcome_matches_transaction: bool,
     /// Whether log time has reached the transaction's `valid_until`.
     pub is_expired: bool,
     /// Whether the transaction was signed with a head that the ledger does not have.
-    pub is_head_unknown: bool,
+    pub is_signed_head_unknown: bool,
     /// The ways in which the transaction unlocks allocations too early or too late, without duplicates. Each entry also
     /// records whether its input comes before, at or after the input that caused the rejection.
     pub expiry_violations: Vec<(RelativeIndex, ExpiryViolation)>,
@@ -220,12 +220,12 @@ pub struct BalancePattern {
     /// solver.
     pub is_conserved: bool,
     /// One term for each input, output and supply change of the asset.
-    pub terms: Vec<BalanceTerm>,
+    pub amounts: Vec<AmountPattern>,
 }
 
 /// One amount in a transaction's balance equation: an input, an output or a supply change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
-pub struct BalanceTerm {
+pub struct AmountPattern {
     /// Whether the amount is an input, an output or a supply change.
     pub kind: AmountKind,
     /// Whether the amount is negative.

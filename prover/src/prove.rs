@@ -21,7 +21,7 @@ use self::explain::build_counterexample;
 use crate::abstraction::ProofObligation;
 use crate::cache::PatternCache;
 use crate::decomposition::{Decomposition, UsedPattern};
-use crate::encode::{encode, encode_instance};
+use crate::encode::{encode, encode_with_concrete_values};
 use crate::index::BatchIndex;
 use crate::lemmas;
 use crate::pattern::{ENCODER_VERSION, Pattern};
@@ -75,7 +75,7 @@ pub struct TimedQuery {
     pub transaction_count: usize,
     /// Whether this query was a spot check of the cache, in which a known pattern is proved again with concrete
     /// amounts.
-    pub is_audit: bool,
+    pub is_cache_audit: bool,
     /// Whether the pattern was proved.
     pub is_proved: bool,
     /// The time taken to build and solve the formula, including retries.
@@ -191,14 +191,14 @@ impl Prover {
         report.statistics = ProofStatistics {
             transactions: chunks.iter().map(|chunk| saturating::to_u64(chunk.entries.len())).sum(),
             chunks: saturating::to_u64(chunks.len()),
-            components: saturating::to_u64(decomposition.component_count),
+            components: saturating::to_u64(decomposition.connected_component_count),
             windows: decomposition
                 .patterns
                 .iter()
                 .map(|used| saturating::to_u64(used.first_transaction_index_per_use.len()))
                 .sum(),
             solver_checks: after.attempt_count - before.attempt_count,
-            solver_unknown: after.undecided_count - before.undecided_count,
+            solver_unknown: after.resource_limit_hit_count - before.resource_limit_hit_count,
             undecided: u64::from(matches!(report.verdict, Verdict::Inconclusive(_))),
             solver_us: saturating::micros(after.solving_time.saturating_sub(before.solving_time)),
             total_us: saturating::micros(started.elapsed() + decomposition.duration),
@@ -217,10 +217,10 @@ impl Prover {
         for used in &decomposition.patterns {
             self.prove_pattern(chunks, used, report)?;
         }
-        for instance in &decomposition.audited_obligations {
+        for instance in &decomposition.cache_audit_obligations {
             // Clear the cache if a spot check fails. The failure contradicts a cached proof, so no cached proof can be
             // trusted.
-            self.audit(chunks, instance, report).inspect_err(|_| self.cache.clear())?;
+            self.audit_cache(chunks, instance, report).inspect_err(|_| self.cache.clear())?;
         }
         decomposition.evidence_error.clone().map_or(Ok(()), Err)
     }
@@ -233,7 +233,7 @@ impl Prover {
         used: &UsedPattern,
         report: &mut SolverReport,
     ) -> Result<(), Finding> {
-        let UsedPattern { pattern, first_instance: first, first_transaction_index_per_use: uses } = used;
+        let UsedPattern { pattern, first_obligation: first, first_transaction_index_per_use: uses } = used;
         for (done, entry) in uses.iter().enumerate() {
             if let Some(digest) = self.cache.find(pattern) {
                 report.statistics.pattern_hits += saturating::to_u64(uses.len() - done);
@@ -251,7 +251,7 @@ impl Prover {
                 SolverResult::Refuted(_) => {
                     // Solve the concrete obligation to identify the offending transaction, which the pattern does not
                     // show.
-                    self.prove_instance(chunks, first)?;
+                    self.prove_with_concrete_values(chunks, first)?;
                     return Err(inconclusive_finding(
                         chunks,
                         first,
@@ -264,7 +264,7 @@ impl Prover {
                 // assumptions are satisfiable, so that the proof is not vacuous. Its other assumptions are always
                 // satisfiable.
                 if !first.concrete_values.is_empty() {
-                    self.prove_instance(chunks, first)?;
+                    self.prove_with_concrete_values(chunks, first)?;
                 }
                 self.cache.insert(pattern, digest);
             }
@@ -272,7 +272,7 @@ impl Prover {
         Ok(())
     }
 
-    fn audit(
+    fn audit_cache(
         &mut self,
         chunks: &[&Chunk],
         instance: &ProofObligation,
@@ -282,15 +282,15 @@ impl Prover {
         report.solved_transaction_indexes.insert(instance.first_transaction_index);
         let (started, mut digest) = (Instant::now(), None);
         instance.pattern.for_each_canonical(|pattern| digest = digest.or_else(|| Some(pattern.digest())));
-        let proof_result = self.prove_instance(chunks, instance);
+        let proof_result = self.prove_with_concrete_values(chunks, instance);
         let result = digest.map(|digest| TimedQuery::new(digest, &instance.pattern, proof_result.is_ok(), started));
-        report.queries.extend(result.map(|result| TimedQuery { is_audit: true, ..result }));
+        report.queries.extend(result.map(|result| TimedQuery { is_cache_audit: true, ..result }));
         proof_result
     }
 
     /// Proves one obligation with its concrete amounts and log positions, bypassing the pattern cache.
-    fn prove_instance(&mut self, chunks: &[&Chunk], instance: &ProofObligation) -> Result<(), Finding> {
-        match self.solver.decide(&encode_instance(instance)) {
+    fn prove_with_concrete_values(&mut self, chunks: &[&Chunk], instance: &ProofObligation) -> Result<(), Finding> {
+        match self.solver.decide(&encode_with_concrete_values(instance)) {
             SolverResult::Proved => Ok(()),
             SolverResult::Unknown(reason) => Err(inconclusive_finding(chunks, instance, &reason)),
             SolverResult::Refuted(labels) => match labels.first() {
@@ -342,7 +342,7 @@ impl TimedQuery {
         Self {
             pattern_digest: digest,
             transaction_count: pattern.transaction_count(),
-            is_audit: false,
+            is_cache_audit: false,
             is_proved: proved,
             duration: started.elapsed(),
         }

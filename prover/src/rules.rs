@@ -243,22 +243,22 @@ impl ObjectUse {
 pub(crate) struct GroupExecution {
     /// The condition that all members of the atomic group are present and none has failed so far. The group commits if
     /// this holds after its last member.
-    pub(crate) is_running: Bool,
+    pub(crate) can_still_commit: Bool,
 }
 
 impl GroupExecution {
     /// Returns the condition that a member's result `code` is [`SKIPPED_CODE`] if and only if its atomic group has
     /// failed or is incomplete.
     pub(crate) fn permits_result(&self, code: &Int) -> Bool {
-        code.eq(int_literal(SKIPPED_CODE)).eq(self.is_running.not())
+        code.eq(int_literal(SKIPPED_CODE)).eq(self.can_still_commit.not())
     }
 
     pub(crate) fn fails_at_member(&self, code: &Int) -> Bool {
-        all([self.is_running.clone(), is_success_code(code).not()])
+        all([self.can_still_commit.clone(), is_success_code(code).not()])
     }
 
     pub(crate) fn after_member(&self, code: &Int) -> Self {
-        Self { is_running: all([self.is_running.clone(), is_success_code(code)]) }
+        Self { can_still_commit: all([self.can_still_commit.clone(), is_success_code(code)]) }
     }
 
     /// Returns an object's state after one group member executes: `before_group` if that member fails, and `applied`

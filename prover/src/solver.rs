@@ -78,9 +78,9 @@ pub struct SolverStatistics {
     /// The number of query attempts, excluding those that the watchdog interrupted.
     pub attempt_count: u64,
     /// The number of query attempts that reached their resource limit.
-    pub undecided_count: u64,
+    pub resource_limit_hit_count: u64,
     /// The number of query attempts that the watchdog interrupted.
-    pub interruption_count: u64,
+    pub watchdog_timeout_count: u64,
     /// Number of times that the solver was replaced by a new one.
     pub solver_replacement_count: u64,
     /// Time spent in the solver, including passing formulas to it.
@@ -134,11 +134,11 @@ impl ObligationSolver {
             // reason for both.
             if is_unknown && attempt_started.elapsed() >= settings.watchdog_timeout / 2 {
                 tracing::warn!(after = ?settings.watchdog_timeout, "a solver query is slow and will be retried; check the prover's CPU limit");
-                self.statistics.interruption_count += 1;
+                self.statistics.watchdog_timeout_count += 1;
                 settings.watchdog_timeout = settings.watchdog_timeout.saturating_mul(2).max(Duration::from_millis(1));
             } else {
                 self.statistics.attempt_count += 1;
-                self.statistics.undecided_count += u64::from(is_unknown);
+                self.statistics.resource_limit_hit_count += u64::from(is_unknown);
                 if !is_unknown || attempt == settings.retries_max {
                     break result;
                 }

@@ -49,7 +49,7 @@ impl Machine for MinimalStateMachine {
                 }
             };
             let row = AppliedPosition { last_entry: entry.id, membership }.encode();
-            self.0.write(WriteOptions { estimated_bytes: 0, pause_between_chunks: &drop }, &|changes| {
+            self.0.write(WriteOptions { estimated_bytes: 0, pause_between_write_batches: &drop }, &|changes| {
                 changes.put(Table::Meta, b"applied", &row)
             })?;
         }

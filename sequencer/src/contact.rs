@@ -88,7 +88,7 @@ impl HeartbeatTask {
     pub(crate) async fn run(self, mut leadership: watch::Receiver<Leadership>) {
         let (mut known, mut without_majority) = ((0, None), Duration::ZERO);
         while leadership.wait_for(|now| now.leader == Some(self.options.id)).await.is_ok() {
-            let latest @ (term, _) = self.last_majority_response();
+            let latest @ (term, _) = self.term_and_last_majority_contact();
             let is_unchanged = std::mem::replace(&mut known, latest) == latest;
             without_majority =
                 if is_unchanged { without_majority + self.options.heartbeat_interval } else { Duration::ZERO };
@@ -110,7 +110,7 @@ impl HeartbeatTask {
 
     /// Returns the current term, and the time at which the leader last had contact with a majority. That time is the
     /// oldest response among the majority of voters that responded most recently.
-    fn last_majority_response(&self) -> (u64, Option<Instant>) {
+    fn term_and_last_majority_contact(&self) -> (u64, Option<Instant>) {
         let status = self.status.borrow();
         let last_response_time = |id: &NodeId| {
             if *id == status.id {

@@ -21,7 +21,7 @@ use crate::SequencerOptions;
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 /// The number of election timeouts by which a last-resort candidate delays its campaign, so that other voters can win
 /// first. It includes the extra timeout that those voters wait after seeing a longer log.
-const LAST_RESORT_CAMPAIGN_DELAY_FACTOR: u32 = 4;
+const LAST_RESORT_DELAY_ELECTION_TIMEOUTS: u32 = 4;
 
 #[derive(Debug)]
 pub(crate) struct ElectionBackoff {
@@ -35,11 +35,11 @@ pub(crate) struct ElectionBackoff {
 struct BackoffState {
     term: u64,
     /// The number of terms in which this node has stored a vote since the last commit.
-    attempt_count: u32,
+    terms_voted_since_commit: u32,
     /// The time at which the last vote was stored, and the duration of the backoff that started then.
     start_time_and_duration: Option<(Instant, Duration)>,
     /// When a part of a large entry last arrived.
-    last_received_at: Option<Instant>,
+    partial_entry_received_at: Option<Instant>,
     is_last_resort_candidate: bool,
     /// The times at which this node was first and most recently granted a pre-vote during the current leader outage.
     first_and_last_pre_vote_granted_at: Option<(Instant, Instant)>,
@@ -47,7 +47,7 @@ struct BackoffState {
 
 impl ElectionBackoff {
     pub(crate) fn new(options: &SequencerOptions) -> Self {
-        let head_start = options.election_timeout_max * LAST_RESORT_CAMPAIGN_DELAY_FACTOR;
+        let head_start = options.election_timeout_max * LAST_RESORT_DELAY_ELECTION_TIMEOUTS;
         Self {
             vote_timeout: options.vote_timeout(),
             last_resort_campaign_delay: head_start,
@@ -61,9 +61,9 @@ impl ElectionBackoff {
     pub(crate) fn record_vote(&self, term: u64, sync: Duration) {
         let mut state = self.state.lock();
         let is_new_term = std::mem::replace(&mut state.term, term) != term;
-        state.attempt_count = state.attempt_count.saturating_add(u32::from(is_new_term));
+        state.terms_voted_since_commit = state.terms_voted_since_commit.saturating_add(u32::from(is_new_term));
         let scaled_timeout =
-            self.vote_timeout * (1 << BACKOFF_DOUBLINGS_MAX.min(state.attempt_count.saturating_sub(1)));
+            self.vote_timeout * (1 << BACKOFF_DOUBLINGS_MAX.min(state.terms_voted_since_commit.saturating_sub(1)));
         // Scale the backoff with this node's sync time, because the other disks are probably as slow. Cap it, so that a
         // single long stall has little effect.
         let wait = (sync * 3).clamp(scaled_timeout.saturating_sub(self.vote_timeout), scaled_timeout * 8);
@@ -76,7 +76,7 @@ impl ElectionBackoff {
     pub(crate) fn record_commit(&self, term: u64) {
         let mut state = self.state.lock();
         if term >= state.term {
-            (state.attempt_count, state.start_time_and_duration) = (0, None);
+            (state.terms_voted_since_commit, state.start_time_and_duration) = (0, None);
         }
     }
 
@@ -88,12 +88,12 @@ impl ElectionBackoff {
 
     /// Records that a part of a large entry has arrived.
     pub(crate) fn record_partial_entry(&self) {
-        self.state.lock().last_received_at = Some(Instant::now());
+        self.state.lock().partial_entry_received_at = Some(Instant::now());
     }
 
     /// Whether a large entry is arriving, which shows that the leader is running.
     pub(crate) fn is_receiving_large_entry(&self) -> bool {
-        self.state.lock().last_received_at.is_some_and(|at| at.elapsed() < self.receive_idle_timeout)
+        self.state.lock().partial_entry_received_at.is_some_and(|at| at.elapsed() < self.receive_idle_timeout)
     }
 
     pub(crate) fn set_last_resort_candidate(&self, is_last_resort: bool) {

@@ -68,11 +68,11 @@ struct LogStoreState {
     /// The id of the last entry in the log, or of the last purged entry if the log is empty.
     last_log_id: Option<LogId>,
     /// Total bytes ever written to the log, up to and including `last_log_id`.
-    written_bytes: u64,
+    cumulative_written_bytes: u64,
     /// The total number of bytes ever written to the log, up to and including `last_purged`.
-    purged_bytes: u64,
+    cumulative_purged_bytes: u64,
     /// Total bytes ever written to the log, up to and including an entry that is known to be committed.
-    committed_bytes: u64,
+    cumulative_committed_bytes: u64,
     /// The index after the last entry that is known to be synced to disk.
     durable_end_index: u64,
     /// A counter that increases with every truncation or purge, so that readers can detect concurrent removals.
@@ -118,14 +118,16 @@ impl LogStoreInner {
         self.state().last_purged
     }
 
-    pub(crate) fn sync_time(&self) -> Option<Duration> {
+    pub(crate) fn sustained_sync_time(&self) -> Option<Duration> {
         self.state().sync_times.sustained_sync_time()
     }
 
     /// Estimates the total size of the uncommitted entries, without reading from disk.
     pub(crate) fn uncommitted_bytes(&self) -> u64 {
         let state = self.state();
-        state.written_bytes.saturating_sub(state.committed_bytes.max(state.purged_bytes))
+        state
+            .cumulative_written_bytes
+            .saturating_sub(state.cumulative_committed_bytes.max(state.cumulative_purged_bytes))
     }
 
     /// Waits until everything that was written to the log so far is durable.
@@ -157,7 +159,7 @@ impl LogStoreInner {
     fn publish_retained_bytes(&self) {
         let retained_bytes = {
             let state = self.state();
-            state.written_bytes.saturating_sub(state.purged_bytes)
+            state.cumulative_written_bytes.saturating_sub(state.cumulative_purged_bytes)
         };
         self.retained_bytes.send_if_modified(|bytes| {
             std::mem::replace(bytes, retained_bytes) != retained_bytes && retained_bytes > self.log_bytes_max
@@ -231,9 +233,9 @@ fn load_state(engine: &dyn LogEngine) -> Result<LogStoreState, StartFault> {
         is_commit_index_dirty: false,
         last_purged,
         last_log_id: last_purged,
-        written_bytes: 0,
-        purged_bytes: 0,
-        committed_bytes: 0,
+        cumulative_written_bytes: 0,
+        cumulative_purged_bytes: 0,
+        cumulative_committed_bytes: 0,
         durable_end_index: begin,
         truncation_and_purge_count: 0,
         cache: EntryCache::default(),
@@ -249,9 +251,9 @@ fn load_state(engine: &dyn LogEngine) -> Result<LogStoreState, StartFault> {
         let (first, first_bytes) = read_record(engine, first)?;
         let (last, _) = read_record(engine, last)?;
         state.last_log_id = Some(last.entry.log_id);
-        state.written_bytes = last.cumulative_log_bytes;
-        state.committed_bytes = last.cumulative_log_bytes;
-        state.purged_bytes = first.cumulative_log_bytes.saturating_sub(first_bytes);
+        state.cumulative_written_bytes = last.cumulative_log_bytes;
+        state.cumulative_committed_bytes = last.cumulative_log_bytes;
+        state.cumulative_purged_bytes = first.cumulative_log_bytes.saturating_sub(first_bytes);
         state.durable_end_index = index_after(state.last_log_id);
     }
     if let Some(committed) = state.last_committed.filter(|committed| index_after(Some(*committed)) > state.end_index())

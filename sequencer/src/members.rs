@@ -117,7 +117,7 @@ impl Sequencer {
             return self.confirm_leadership().await;
         }
         let remaining: BTreeSet<NodeId> = members.voters.keys().copied().filter(|voter| *voter != id).collect();
-        let responsive_count = self.await_majority(&remaining).await;
+        let responsive_count = self.await_responsive_voter_count(&remaining).await;
         if responsive_count * 2 <= remaining.len() {
             let reason = format!("only {responsive_count} of the {} remaining voters are reachable", remaining.len());
             return Err(MemberFault::Refused(reason));
@@ -219,7 +219,7 @@ impl Sequencer {
 
     /// Waits up to an election timeout for a majority of `voters` to respond, and returns how many have responded. The
     /// wait is needed because a new leader has no responses yet.
-    async fn await_majority(&self, voters: &BTreeSet<NodeId>) -> usize {
+    async fn await_responsive_voter_count(&self, voters: &BTreeSet<NodeId>) -> usize {
         let deadline = Instant::now() + self.options().election_timeout_max;
         loop {
             let silence_max = self.options().election_timeout_max;

@@ -51,7 +51,7 @@ impl PeerFactory {
             commit_waiters: Arc::clone(&self.commit_waiters),
             is_pipelined: pipelined,
             reachability: Reachability::default(),
-            probe_count: 0,
+            log_probe_count: 0,
             follower_contact: Arc::clone(&self.follower_contact),
             election_backoff: Arc::clone(&self.election_backoff),
             append_timeout: AppendTimeout::new(self.options.append_timeout),

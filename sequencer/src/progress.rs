@@ -29,8 +29,8 @@ impl Sequencer {
     }
 
     /// Returns the shortest sync duration among the latest log writes, or `None` if there are no recent writes.
-    pub fn sync_time(&self) -> Option<Duration> {
-        self.log().sync_time()
+    pub fn sustained_log_sync_time(&self) -> Option<Duration> {
+        self.log().sustained_sync_time()
     }
 
     /// Sets whether this node campaigns only as a last resort, after no other node has won for several election

@@ -68,7 +68,7 @@ pub struct SequencerMetrics {
     /// Bytes of entries in the log that are not purged.
     pub log_bytes: u64,
     /// The total size of the proposals that are waiting to be committed. It is non-zero only on the leader.
-    pub proposed_bytes: u64,
+    pub pending_proposal_bytes: u64,
     /// Time taken to make each snapshot.
     pub snapshot_durations: Distribution,
 }
@@ -219,7 +219,7 @@ impl Sequencer {
     /// [`ProposeFault`], which tells whether the entry may still be applied.
     #[compiled_once]
     pub async fn propose(&self, entry: Bytes, deadline: Instant) -> Result<ProposeResult, ProposeFault> {
-        let _permits = self.acquire_permits(entry.len())?;
+        let _permits = self.acquire_proposal_permits(entry.len())?;
         let write_result = timeout_at(deadline, self.0.raft.client_write(ProposalPayload(entry))).await;
         let Ok(write_result) = write_result else {
             return Err(ProposeFault::OutcomeUnknown("no response before the deadline".to_owned()));
@@ -240,7 +240,7 @@ impl Sequencer {
         self.0.commit_waiters.record_waiting_follower();
     }
 
-    fn acquire_permits(&self, bytes: usize) -> Result<tokio::sync::SemaphorePermit<'_>, ProposeFault> {
+    fn acquire_proposal_permits(&self, bytes: usize) -> Result<tokio::sync::SemaphorePermit<'_>, ProposeFault> {
         let bytes_max = self.0.options.entry_bytes_max;
         if bytes > bytes_max {
             return Err(ProposeFault::TooLarge { bytes, bytes_max });
@@ -262,7 +262,7 @@ impl Sequencer {
             self.0.options.proposal_bytes_max.saturating_sub(self.0.proposal_permits.available_permits());
         SequencerMetrics {
             log_bytes: *self.0.log.watch_retained_bytes().borrow(),
-            proposed_bytes: count(used_permits),
+            pending_proposal_bytes: count(used_permits),
             snapshot_durations: self.0.state_machine.snapshot_durations().distribution(),
         }
     }

@@ -186,7 +186,7 @@ pub(crate) struct SnapshotReceiver {
     request_handled: Arc<Notify>,
     /// Limits how many out-of-order snapshot pieces may wait for earlier pieces. The limit covers the pieces in flight
     /// for both the current attempt and one abandoned attempt.
-    early_piece_permits: Arc<Semaphore>,
+    out_of_order_piece_permits: Arc<Semaphore>,
     piece_timeout: Duration,
 }
 
@@ -213,7 +213,7 @@ impl SnapshotReceiver {
             state_machine,
             incoming_transfer: Arc::default(),
             request_handled: Arc::default(),
-            early_piece_permits: Arc::new(Semaphore::new(2 * IN_FLIGHT_PIECES_MAX)),
+            out_of_order_piece_permits: Arc::new(Semaphore::new(2 * IN_FLIGHT_PIECES_MAX)),
             piece_timeout: options.snapshot_piece_timeout,
         }
     }
@@ -291,7 +291,7 @@ impl SnapshotReceiver {
         transfer_id: [u8; 32],
         position: (u32, u64),
     ) -> MutexGuard<'_, Option<IncomingTransfer>> {
-        let (deadline, permit) = (Instant::now() + self.piece_timeout, self.early_piece_permits.try_acquire());
+        let (deadline, permit) = (Instant::now() + self.piece_timeout, self.out_of_order_piece_permits.try_acquire());
         loop {
             let (step_finished, slot) = (self.request_handled.notified(), self.incoming_transfer.lock().await);
             let is_early =

@@ -212,7 +212,7 @@ impl StateMachine {
 
     /// Returns the newest snapshot, first taking a new one if needed to cover all purged log entries. Returns `None` if
     /// there is no snapshot and nothing was purged.
-    async fn usable_snapshot(&self) -> io::Result<Option<Arc<dyn SnapshotSource>>> {
+    async fn snapshot_covering_purged_log(&self) -> io::Result<Option<Arc<dyn SnapshotSource>>> {
         let installed_index = *self.0.installed_snapshot_index.lock();
         let required_index = self.0.log.last_purged().map(|id| id.index).max(installed_index);
         let is_usable = match self.newest_snapshot() {
@@ -231,7 +231,7 @@ impl StateMachine {
 
     /// Returns the newest usable snapshot, or takes one if none exists. At least one entry must have been applied.
     pub(crate) async fn snapshot_to_offer(&self) -> io::Result<Arc<dyn SnapshotSource>> {
-        match self.usable_snapshot().await? {
+        match self.snapshot_covering_purged_log().await? {
             Some(newest) => Ok(newest),
             None => self.make_snapshot().await,
         }
@@ -369,7 +369,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
-        self.usable_snapshot().await?.map(|newest| self.raft_snapshot(newest)).transpose()
+        self.snapshot_covering_purged_log().await?.map(|newest| self.raft_snapshot(newest)).transpose()
     }
 }
 

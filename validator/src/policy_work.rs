@@ -13,10 +13,10 @@ use ledger::{ClusterId, LogTime};
 
 /// The cost of validating one Ed25519 key, expressed in bytes of ordinary transactions. It is about the size of a
 /// payment, which has one signature.
-const ED25519_VALIDATION_COST: usize = 400;
+const ED25519_VALIDATION_COST_BYTES: usize = 400;
 /// The cost of validating one P-256 key, expressed in bytes of ordinary transactions. P-256 costs more than Ed25519,
 /// because its signatures cannot be verified in batches.
-const P256_VALIDATION_COST: usize = 4 * ED25519_VALIDATION_COST;
+const P256_VALIDATION_COST_BYTES: usize = 4 * ED25519_VALIDATION_COST_BYTES;
 
 /// The work that signing policies add to validation, expressed in bytes of ordinary transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,8 +54,13 @@ impl PolicyValidationCost {
             .signatures_to_verify()
             .map(|(_, claim)| claim.key)
             .chain(new_policy.into_iter().flat_map(|it| it.keys()));
-        let weight =
-            |key| if matches!(key, PublicKey::Ed25519(_)) { ED25519_VALIDATION_COST } else { P256_VALIDATION_COST };
+        let weight = |key| {
+            if matches!(key, PublicKey::Ed25519(_)) {
+                ED25519_VALIDATION_COST_BYTES
+            } else {
+                P256_VALIDATION_COST_BYTES
+            }
+        };
         // Return at least 1, because 0 means that no signing policy is used. A transaction that completes a key
         // recovery uses a policy, but has no keys to verify.
         Self(keys.map(weight).sum::<usize>().max(1))

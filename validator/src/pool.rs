@@ -50,7 +50,7 @@ use crate::check::{BundleVerdicts, INLINE_BUNDLE_BYTES_MAX, validate_bundle};
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault, REFUSED_ANNOUNCEMENT, REFUSED_MALFORMED};
 use crate::policy_work::PolicyValidationCost;
 use call::{CallFault, EncodedRequest, VerifiedReply};
-use roster::{Probe, ValidatorInstance, ValidatorRoster, wrong_validator_message};
+use roster::{ProbeTarget, ValidatorInstance, ValidatorRoster, wrong_validator_message};
 use round::CertificationRound;
 
 /// The longest time for which small bundles are validated locally before one is sent to a validator. This detects a
@@ -145,10 +145,10 @@ pub enum PoolFault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolCapacity {
     /// The number of bundles that all usable validators can check concurrently.
-    pub total_slots: usize,
+    pub total_bundle_slots: usize,
     /// The number of bundles that the idle validators can check concurrently. A validator is idle if this pool has no
     /// request in flight to it.
-    pub idle_slots: usize,
+    pub idle_bundle_slots: usize,
 }
 
 /// Whether a pool can obtain the required certificates. A validator that refuses bundles as overloaded counts as available.
@@ -181,9 +181,9 @@ pub struct PoolMetrics {
     /// The number of hedged requests, which send a bundle to an additional validator because another is slow.
     pub hedged_request_count: u64,
     /// Failed calls: the validator was unreachable, timed out, or sent an invalid response.
-    pub failure_count: u64,
+    pub failed_call_count: u64,
     /// Calls refused by an overloaded validator.
-    pub refusal_count: u64,
+    pub refused_call_count: u64,
     /// Bundles about which validators disagreed.
     pub disagreement_count: u64,
     /// Invalid certificates and replies, each of which caused its validator to be marked as faulty.
@@ -227,9 +227,9 @@ pub struct ValidatorStatus {
     /// Number of bundles that the instance has certified.
     pub certified_bundle_count: u64,
     /// Number of failed calls.
-    pub failure_count: u64,
+    pub failed_call_count: u64,
     /// Number of calls that the instance refused because it was overloaded.
-    pub refusal_count: u64,
+    pub refused_call_count: u64,
 }
 
 /// A gateway's pool of validators. Clones refer to the same pool.
@@ -353,7 +353,7 @@ impl ValidatorPool {
     /// Returns whether the required certificates can be obtained, and probes idle validators to keep that result
     /// current. Call this at least once a second. No idle validator is probed if this node's own certificate is enough.
     #[must_use]
-    pub fn check_certificate_availability(&self, set: &ValidatorSet) -> CertificateAvailability {
+    pub fn probe_certificate_availability(&self, set: &ValidatorSet) -> CertificateAvailability {
         let (mut roster, now) = (self.inner.roster(), Instant::now());
         let supply = roster.certificate_availability(set);
         roster.expedite_probes(supply, now);
@@ -367,14 +367,14 @@ impl ValidatorPool {
 
     /// The addresses of the validators that are known not to support signing policies.
     #[must_use]
-    pub fn outdated_validator_addresses(&self, set: &ValidatorSet) -> Vec<Address> {
-        self.inner.roster().outdated_validator_addresses(set)
+    pub fn addresses_without_policy_support(&self, set: &ValidatorSet) -> Vec<Address> {
+        self.inner.roster().addresses_without_policy_support(set)
     }
 
     /// Whether ordinary bundles can be certified, but too few validators support signing policies.
     #[must_use]
     pub fn is_missing_policy_support(&self, set: &ValidatorSet) -> bool {
-        self.inner.roster().needs_outdated_instances(set)
+        self.inner.roster().is_missing_policy_support(set)
     }
 
     /// Sets the keys and addresses of the standby validators, which are other nodes that validate bundles only while
@@ -466,7 +466,7 @@ impl PoolInner {
                 roster.record_refusal(&self.options, instance, now, *retry_after, random);
             }
             Err(CallFault::Failed(reason)) => roster.record_failure(&self.options, instance, now, reason, random),
-            Err(CallFault::PoliciesUnsupported) => roster.mark_outdated(instance, now),
+            Err(CallFault::PoliciesUnsupported) => roster.mark_policies_unsupported(instance, now),
             Err(CallFault::WrongValidatorResponded(other)) => {
                 roster.record_failure(&self.options, instance, now, &wrong_validator_message(other), random);
             }
@@ -515,7 +515,7 @@ async fn run_maintenance(pool: Weak<PoolInner>) {
         for instance in instances {
             drop(tasks::spawn(measure_round_trip(Arc::clone(&inner), instance)));
         }
-        let outdated_instances = inner.roster().take_due_upgrade_checks(Instant::now());
+        let outdated_instances = inner.roster().take_due_policy_support_probes(Instant::now());
         for instance in outdated_instances {
             drop(tasks::spawn(probe_policy_support(Arc::clone(&inner), instance)));
         }
@@ -540,13 +540,13 @@ async fn probe_policy_support(inner: Arc<PoolInner>, instance: ValidatorInstance
     let epoch = inner.roster().epoch();
     let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.bundle_limits, true));
     if call::send(&inner, &instance.address, &request, Some(instance.validator)).await.is_ok() {
-        inner.roster().mark_upgraded(&instance);
+        inner.roster().mark_policies_supported(&instance);
         inner.roster_changed.notify_waiters();
     }
 }
 
 /// Probes a validator with an empty bundle, and records the result.
-async fn run_probe(inner: Arc<PoolInner>, probe: Probe) {
+async fn run_probe(inner: Arc<PoolInner>, probe: ProbeTarget) {
     let epoch = inner.roster().epoch();
     let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.bundle_limits, false));
     let result = call::send(&inner, &probe.address, &request, probe.validator).await;

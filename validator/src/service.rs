@@ -77,7 +77,7 @@ struct ServiceInner {
     limits: Limits,
     signing_key: SigningKey,
     compute: Arc<dyn Compute>,
-    permits: Arc<Semaphore>,
+    bundle_permits: Arc<Semaphore>,
     /// Held while a response is artificially delayed, so that the delays do not overlap.
     simulated_delay_lock: tokio::sync::Mutex<()>,
     metrics: Mutex<ValidatorServiceMetrics>,
@@ -109,7 +109,7 @@ impl ValidatorService {
             limits,
             signing_key: key,
             compute,
-            permits,
+            bundle_permits: permits,
             simulated_delay_lock: delay_lock,
             metrics,
             validation_durations: check_times,
@@ -120,7 +120,7 @@ impl ValidatorService {
     /// Returns the validator's current counters.
     pub fn metrics(&self) -> ValidatorServiceMetrics {
         let permits_taken =
-            self.inner.options.concurrent_bundles_max.saturating_sub(self.inner.permits.available_permits());
+            self.inner.options.concurrent_bundles_max.saturating_sub(self.inner.bundle_permits.available_permits());
         ValidatorServiceMetrics { in_flight_bundle_count: saturating::to_u64(permits_taken), ..*self.inner.metrics() }
     }
 
@@ -135,7 +135,7 @@ impl ValidatorService {
     /// Refuses requests that cannot be decoded, and all requests while too many bundles are being checked.
     pub async fn validate(&self, body: Bytes) -> Result<Bytes, CallError> {
         let inner = Arc::clone(&self.inner);
-        let Ok(permit) = Arc::clone(&inner.permits).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&inner.bundle_permits).try_acquire_owned() else {
             inner.metrics().refusal_count += 1;
             return Err(CallError::Refused {
                 code: REFUSED_OVERLOADED,

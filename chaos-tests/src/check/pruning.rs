@@ -21,7 +21,7 @@ use testing::model::{Model, RetentionBounds};
 /// # Errors
 /// Describes the first required batch that is missing or altered.
 pub fn check_evidence(state: &LedgerState, batches: &[Arc<BatchRecord>]) -> Result<(), String> {
-    let proofs = state.proof_status();
+    let proofs = state.proof_progress();
     if state.protocol() < Protocol::PRUNING_WAITS
         || proofs.progress_by_prover.is_empty()
         || state.may_prune_unattested_batches()

@@ -33,7 +33,7 @@ use crate::sim::world::{Simulation, TraceEvent};
 
 const BACKUP_PLAN: BackupPlan = BackupPlan {
     snapshot_interval: Duration::from_secs(25),
-    log_interval: Duration::from_secs(1),
+    log_backup_interval: Duration::from_secs(1),
     retention: None,
     log_retention: Some(LogRetention::Forever),
 };

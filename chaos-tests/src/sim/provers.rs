@@ -144,7 +144,7 @@ impl Provers {
             entropy: Arc::new(world.fork()),
             checks_synchronously: true,
             checkpoint_sources: if setup.has_peers { self.peers_of(machine) } else { Vec::new() },
-            archive: setup.archive_reader(),
+            log_archive: setup.archive_reader(),
         };
         let group = TaskGroup::new();
         let started = group.spawn(async move { Attester::start(setup.options, dependencies) }).await;
@@ -313,7 +313,7 @@ impl Provers {
     /// Returns the alarm that any replica has recorded for the prover on `machine`.
     fn alarm_of(&self, machine: &ProverHost) -> Option<Alarm> {
         let replicas = self.0.cluster.replicas();
-        let mut statuses = replicas.iter().map(|(_, replica)| replica.state().proof_status());
+        let mut statuses = replicas.iter().map(|(_, replica)| replica.state().proof_progress());
         statuses.find_map(|status| status.progress_by_prover.get(&machine.party())?.as_ref()?.alarm.clone())
     }
 
@@ -326,7 +326,7 @@ impl Provers {
             progress.is_some_and(|progress| progress.alarm.is_some())
         };
         self.0.world.count_checks(Property::Attestations, 1);
-        while !self.0.cluster.replicas().iter().all(|(_, replica)| alarmed(&replica.state().proof_status())) {
+        while !self.0.cluster.replicas().iter().all(|(_, replica)| alarmed(&replica.state().proof_progress())) {
             if Instant::now() > deadline {
                 let message = format!("{}: {:?}, and there is no alarm", machine.address, machine.behaviour);
                 return self.0.world.record_violation(Property::Attestations, message);
@@ -340,7 +340,7 @@ impl Provers {
         let deadline = Instant::now() + REPLICATION_TIMEOUT;
         loop {
             let statuses: Vec<ProofProgress> =
-                self.0.cluster.replicas().iter().map(|(_, replica)| replica.state().proof_status()).collect();
+                self.0.cluster.replicas().iter().map(|(_, replica)| replica.state().proof_progress()).collect();
             if statuses.windows(2).all(|pair| matches!(pair, [left, right] if left == right)) {
                 return self.0.world.count_checks(Property::EqualReplicas, statuses.len());
             }

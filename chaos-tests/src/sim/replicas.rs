@@ -171,7 +171,8 @@ fn compare_tables(world: &Simulation, id: NodeId, replica: &Replica, model: &Log
     for (batch, record) in records.iter().rev().step_by(records.len().div_ceil(OUTCOME_LOOKUP_COUNT).max(1)) {
         let retained = (*batch >= earliest).then_some(*record);
         world.count_checks(Property::EqualReplicas, 1);
-        let reported = replica.state().transaction(&record.transaction).map_err(|fault| fault.to_string());
+        let reported =
+            replica.state().transaction_batch_and_index(&record.transaction).map_err(|fault| fault.to_string());
         let reported = reported.map(|found| found.and_then(|(batch, position)| batch.records.get(position).cloned()));
         if !matches!(&reported, Ok(reported) if reported.as_ref() == retained) {
             let name = record.transaction;

@@ -101,7 +101,7 @@ impl Attacker {
             .chain(governors.take(count(StolenKey::Governor)))
             .collect();
         let (world, network, cluster, market) = (world.clone(), network.clone(), cluster.clone(), market.clone());
-        Some(Self { world, rng, network, cluster, market, address: Address::new("thief:7000"), own_key, keys })
+        Some(Self { world, rng, network, cluster, market, address: Address::new("attacker:7000"), own_key, keys })
     }
 
     /// Makes random attempts until the virtual time `until`. If governors are to be appointed, the attempts start after

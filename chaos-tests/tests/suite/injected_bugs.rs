@@ -465,7 +465,7 @@ fn governance_search(
     BugSearch {
         name,
         description,
-        layer: "thief",
+        layer: "stolen keys",
         expected_properties,
         expected_message,
         expected_stop_messages: &[],

@@ -149,7 +149,7 @@ impl Repository {
         self.copy_from_previous_repository(previous, cluster, missing).await.map_err(|fault| {
             let message = if let RepositoryFault::Node(problem) = fault { problem.message } else { fault.to_string() };
             let message = message.replace("--key-file", "--previous-key-file");
-            RepositoryFault::NotContinued(format!("{} cannot be continued: {message}", previous.location))
+            RepositoryFault::PreviousRepositoryUnusable(format!("{} cannot be continued: {message}", previous.location))
         })?;
         if missing.is_empty() { self.put_marker(SEARCHED_BACKFILL_SOURCES_DIRECTORY, marker).await } else { Ok(()) }
     }
@@ -163,7 +163,7 @@ impl Repository {
         let repository = Repository::open(&previous.location, previous.key_file.as_deref()).await?;
         // List the log directly, because the previous repository's index is no longer maintained and may refer to
         // deleted objects.
-        let log = repository.list_log_objects().await?;
+        let log = repository.list_log_object_ranges().await?;
         let (batches, source) =
             (batches_in_objects(&log), ArchiveReader::with_existing_log_objects(repository.clone(), log));
         let contents = ArchiveContents { batches, ..source.contents().await? }.restrict_to_cluster_history(cluster);
@@ -197,7 +197,7 @@ impl Repository {
             Some(batch) => format!("its batch {batch} differs from this ledger's"),
             None => "it has no batch in common with this repository".to_owned(),
         };
-        Err(RepositoryFault::NotContinued(format!(
+        Err(RepositoryFault::PreviousRepositoryUnusable(format!(
             "{message}. Set --continue-from to the repository that the ledger was restored from"
         )))
     }
@@ -211,8 +211,11 @@ impl Repository {
         while first <= end {
             let mut object = LogObject { batches: source.read_batches_from(first).await?, ..LogObject::default() };
             object.batches.retain(|record| record.head.batch <= end);
-            let batch_missing =
-                || RepositoryFault::NotContinued(format!("batch {first} has disappeared from the previous repository"));
+            let batch_missing = || {
+                RepositoryFault::PreviousRepositoryUnusable(format!(
+                    "batch {first} has disappeared from the previous repository"
+                ))
+            };
             let last_batch = object.batches.last().ok_or_else(batch_missing)?.head.batch;
             // Also copy the attestations of earlier batches, because those batches may be backfilled from a snapshot
             // that was taken before they were attested.

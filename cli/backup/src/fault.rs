@@ -12,7 +12,7 @@ use service::lost_state::LostStateFault;
 pub enum RepositoryFault {
     /// The location is invalid, or its directory cannot be created.
     #[error("{0}. Specify a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH")]
-    Location(String),
+    UnusableLocation(String),
     /// A storage request failed permanently, so a retry would not help.
     #[error("the repository's storage failed: {0}. Check its address, the credentials and its free space")]
     StoreFailed(String),
@@ -36,7 +36,7 @@ pub enum RepositoryFault {
     RepositoryLost(#[from] LostStateFault),
     /// The local file that records the repository's existence cannot be read or written.
     #[error("the inventory cannot be used: {0}. Set --state-dir to a writable directory")]
-    Inventory(std::io::Error),
+    StateInventoryIo(std::io::Error),
     /// The encryption key is missing, unreadable or does not match the repository.
     #[error("{0}")]
     WrongKey(String),
@@ -60,10 +60,10 @@ pub enum RepositoryFault {
     LogGap(u64),
     /// The requested point in time cannot be restored.
     #[error("{0}. `seriatim backups list` shows what can be restored")]
-    NotCovered(String),
+    TargetNotRestorable(String),
     /// The previous repository cannot be read, or is not a predecessor of the current repository.
     #[error("{0}")]
-    NotContinued(String),
+    PreviousRepositoryUnusable(String),
     /// A request to a node failed.
     #[error(transparent)]
     Node(#[from] Problem),
@@ -110,18 +110,18 @@ impl From<RepositoryFault> for BackupFault {
     fn from(fault: RepositoryFault) -> Self {
         let name = match fault {
             RepositoryFault::Backup(fault) => return fault,
-            RepositoryFault::Location(_) => "Location",
+            RepositoryFault::UnusableLocation(_) => "Location",
             RepositoryFault::StoreFailed(_) | RepositoryFault::StoreUnavailable(_) => "StoreFailed",
             RepositoryFault::SecondWriter(_) => "SecondWriter",
             RepositoryFault::NoRepository(_) => "NoRepository",
             RepositoryFault::RepositoryLost(_) => "RepositoryLost",
-            RepositoryFault::Inventory(_) => "Inventory",
+            RepositoryFault::StateInventoryIo(_) => "Inventory",
             RepositoryFault::WrongKey(_) => "WrongKey",
             RepositoryFault::ObjectCorrupt(_) => "ObjectDamaged",
             RepositoryFault::Forked(_) => "Forked",
             RepositoryFault::LogGap(_) => "LogGap",
-            RepositoryFault::NotCovered(_) => "NotCovered",
-            RepositoryFault::NotContinued(_) => "NotContinued",
+            RepositoryFault::TargetNotRestorable(_) => "NotCovered",
+            RepositoryFault::PreviousRepositoryUnusable(_) => "NotContinued",
             RepositoryFault::Node(ref problem) => problem.kind.name(),
         };
         Self::RepositoryUnusable { error_name: name, message: fault.to_string() }

@@ -18,16 +18,16 @@ impl BackupMetrics {
             (!time.is_zero() && age > interval.saturating_mul(2).saturating_add(OVERDUE_MARGIN))
                 .then(|| format!("the last {part} began {} s ago. See the process's log for the cause", age.as_secs()))
         };
-        report.add_not_ready(
+        report.add_not_ready_condition(
             "no_backup",
             self.last_log_backup_started_at.is_zero().then(|| "no backup is complete yet".to_owned()),
         );
         let storage_failure_message = "the repository's storage failed. Check its free space and the credentials; the process's log has the error";
         let has_failed = self.log_storage_failed || self.snapshot_storage_failed;
-        report.add_not_ready("repository_failed", has_failed.then(|| storage_failure_message.to_owned()));
-        report.add_not_ready(
+        report.add_not_ready_condition("repository_failed", has_failed.then(|| storage_failure_message.to_owned()));
+        report.add_not_ready_condition(
             "backup_overdue",
-            overdue("successful copy of new batches", self.last_log_backup_started_at, self.log_interval),
+            overdue("successful copy of new batches", self.last_log_backup_started_at, self.log_backup_interval),
         );
         let missing = self.missing_batch_count;
         let incomplete = || {
@@ -35,8 +35,8 @@ impl BackupMetrics {
                 "the log lacks {missing} batches, which `seriatim backups list` shows. See docs/runbooks/archive.md"
             )
         };
-        report.add_warning("archive_gap", (missing > 0).then(incomplete));
-        report.add_warning(
+        report.add_warning_condition("archive_gap", (missing > 0).then(incomplete));
+        report.add_warning_condition(
             "snapshot_overdue",
             overdue("complete snapshot", self.last_snapshot_started_at, self.snapshot_interval),
         );
@@ -54,7 +54,7 @@ mod tests {
             last_snapshot_started_at: seconds(1_000),
             snapshot_interval: seconds(3_600),
             last_log_backup_started_at: seconds(1_000),
-            log_interval: seconds(10),
+            log_backup_interval: seconds(10),
             ..BackupMetrics::default()
         };
         for (metrics, now, expected) in [

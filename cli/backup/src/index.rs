@@ -161,7 +161,9 @@ pub(crate) fn frontiers_path(frontiers_id: u64) -> String {
 impl Repository {
     /// Lists the index segments. Returns the current segments in batch order, and the obsolete segments that a merge
     /// has replaced.
-    pub(crate) async fn list_index_segments(&self) -> Result<(Vec<IndexSegment>, Vec<IndexSegment>), RepositoryFault> {
+    pub(crate) async fn list_current_and_obsolete_segments(
+        &self,
+    ) -> Result<(Vec<IndexSegment>, Vec<IndexSegment>), RepositoryFault> {
         let segment = |[first, last, size_after, attested_from, level, keys]: [u64; 6]| IndexSegment {
             first_batch: first,
             last_batch: last,

@@ -12,7 +12,7 @@ use crate::{LogRetention, Repository, RepositoryFault};
 impl Repository {
     /// Reports the batches in the repository's log, and the newest complete snapshot.
     pub async fn inspect(&self) -> Result<wire::RepositoryReport, RepositoryFault> {
-        self.build_report(&self.list_log_objects().await?).await
+        self.build_report(&self.list_log_object_ranges().await?).await
     }
 
     pub(crate) async fn build_report(&self, log: &[(u64, u64)]) -> Result<wire::RepositoryReport, RepositoryFault> {

@@ -16,13 +16,13 @@ pub(crate) const IDENTITIES_DIRECTORY: &str = "cluster";
 /// The cluster identity and newest head recorded in a backup repository. A node must match both before its data is
 /// backed up.
 #[derive(Debug, Default)]
-pub(crate) struct RepositoryLineage {
+pub(crate) struct RecordedIdentityAndHead {
     /// The recorded cluster identity. `None` if the repository is empty, or was written only by earlier releases.
     identity: Option<ClusterIdentity>,
     newest_head: Option<Head>,
 }
 
-impl RepositoryLineage {
+impl RecordedIdentityAndHead {
     /// Creates a value from the cluster identity in a node's `report`, with `head` as the newest backed-up head.
     pub(crate) fn from_report(report: &NodeReport, head: Head) -> Self {
         Self { identity: Some(report.identity.clone()), newest_head: Some(head) }
@@ -59,12 +59,12 @@ impl RepositoryLineage {
             compared => return compared.map(drop),
         }
         if !recorded_identity.incarnation.is_empty()
-            || !recorded_identity.members.is_disjoint(&reported.members)
+            || !recorded_identity.member_ids_and_keys.is_disjoint(&reported.member_ids_and_keys)
             || !Safeguard::MembershipOverlapCheck.is_enabled()
         {
             return Ok(());
         }
-        if recorded_identity.members.is_empty() && reported.incarnation.is_empty() {
+        if recorded_identity.member_ids_and_keys.is_empty() && reported.incarnation.is_empty() {
             tracing::warn!(
                 address,
                 batch = newest.batch,
@@ -87,11 +87,11 @@ fn identity_path((number, batch): (u64, u64)) -> String {
 }
 
 impl Repository {
-    pub(crate) async fn lineage(&self) -> Result<RepositoryLineage, RepositoryFault> {
+    pub(crate) async fn recorded_identity_and_head(&self) -> Result<RecordedIdentityAndHead, RepositoryFault> {
         let newest = restorable_ranges(self).await?.pop().map(|(_, newest)| newest);
         // Ignore the recorded identity if the repository has no backup yet.
         let has_backup = newest.is_some() || !self.snapshots().await?.is_empty();
-        Ok(RepositoryLineage {
+        Ok(RecordedIdentityAndHead {
             identity: if has_backup { self.recorded_identity().await? } else { None },
             newest_head: newest,
         })
@@ -111,7 +111,7 @@ impl Repository {
     /// node.
     pub(crate) async fn record_identity(
         &self,
-        lineage: &mut RepositoryLineage,
+        lineage: &mut RecordedIdentityAndHead,
         report: &NodeReport,
     ) -> Result<(), RepositoryFault> {
         if lineage.identity.as_ref() != Some(&report.identity) {

@@ -183,7 +183,7 @@ async fn next_record(records: &mut BatchRecordStream, batch: u64) -> Result<Batc
 
 impl Repository {
     /// Lists the log objects as pairs of first and last batch, in order.
-    pub(crate) async fn list_log_objects(&self) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+    pub(crate) async fn list_log_object_ranges(&self) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         self.list_numbered_objects(LOG_DIRECTORY).await
     }
 
@@ -196,7 +196,7 @@ impl Repository {
     }
 
     /// Lists the log objects whose first batch is in `batches`, without listing the whole log.
-    pub(crate) async fn list_log_objects_starting_in(
+    pub(crate) async fn list_log_object_ranges_starting_in(
         &self,
         batches: RangeInclusive<u64>,
     ) -> Result<Vec<(u64, u64)>, RepositoryFault> {
@@ -279,7 +279,8 @@ impl Repository {
         fetch_page: impl AsyncFn(u64) -> Result<Vec<Numbered>, Problem>,
     ) -> Result<(), RepositoryFault> {
         let (mut first, last) = batches.into_inner();
-        let before: Vec<_> = self.list_log_objects().await?.into_iter().filter(|(_, end)| end + 1 == first).collect();
+        let before: Vec<_> =
+            self.list_log_object_ranges().await?.into_iter().filter(|(_, end)| end + 1 == first).collect();
         let last_attestation = self.find_log_end(&before).await?.map_or(0, |end| end.last_attestation_number);
         let mut object_builder = LogObjectBuilder {
             records,
@@ -306,7 +307,7 @@ impl Repository {
     /// The newest expired object is also retained, to show that the earlier batches have expired and were not lost.
     pub(crate) async fn expire_log(&self, batch: u64, time_ms: Option<u64>) -> Result<(), RepositoryFault> {
         let mut expired_objects: Vec<_> =
-            self.list_log_objects().await?.into_iter().filter(|(_, last)| *last < batch).collect();
+            self.list_log_object_ranges().await?.into_iter().filter(|(_, last)| *last < batch).collect();
         if let Some(time_ms) = time_ms {
             let (mut old, mut recent) = (0, expired_objects.len());
             while old < recent {

@@ -24,7 +24,8 @@ impl LossDetectionOptions<'_> {
     /// # Errors
     /// If [`Repository::open_or_create`] fails, or the repository was lost and the operator has not accepted the loss.
     pub async fn open_or_create(self, location: &str, key_file: Option<&Path>) -> Result<Repository, RepositoryFault> {
-        let Some((inventory, entry)) = self.inventory_and_entry_name(location).map_err(RepositoryFault::Inventory)?
+        let Some((inventory, entry)) =
+            self.inventory_and_entry_name(location).map_err(RepositoryFault::StateInventoryIo)?
         else {
             return Repository::open_or_create(location, key_file).await;
         };
@@ -32,7 +33,8 @@ impl LossDetectionOptions<'_> {
             Err(RepositoryFault::NoRepository(_)) => None,
             opened => Some(opened?),
         };
-        let is_lost = repository.is_none() && inventory.entries().map_err(RepositoryFault::Inventory)?.contains(&entry);
+        let is_lost =
+            repository.is_none() && inventory.entries().map_err(RepositoryFault::StateInventoryIo)?.contains(&entry);
         let lost_state = is_lost.then(|| LostPersistentState {
             name: "repository",
             description: format!("the backup repository {location}"),
@@ -45,7 +47,7 @@ impl LossDetectionOptions<'_> {
         };
         match inventory.record(&entry) {
             Ok(()) => {}
-            Err(error) if self.state_dir.is_some() => return Err(RepositoryFault::Inventory(error)),
+            Err(error) if self.state_dir.is_some() => return Err(RepositoryFault::StateInventoryIo(error)),
             Err(error) => {
                 tracing::warn!(%error, "the loss of this repository would go unnoticed: set --state-dir to a writable directory");
             }

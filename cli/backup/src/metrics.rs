@@ -16,10 +16,10 @@ pub struct BackupMetrics {
     /// restored.
     pub last_log_backup_started_at: Duration,
     /// The planned time between two log backups.
-    pub log_interval: Duration,
+    pub log_backup_interval: Duration,
     /// The last batch that can be restored.
-    pub last_batch: u64,
-    /// The incarnation id of the cluster that produced `last_batch`. `None` before the first backup, or if the
+    pub last_restorable_batch: u64,
+    /// The incarnation id of the cluster that produced `last_restorable_batch`. `None` before the first backup, or if the
     /// cluster's protocol version is below 6.
     pub incarnation: Option<[u8; 16]>,
     /// The total number of failed snapshot and log backup attempts.
@@ -46,9 +46,9 @@ impl Metrics for BackupMetrics {
         writer.seconds_gauges(
             "backup_interval",
             "Configured interval between backups",
-            &parts(self.snapshot_interval, self.log_interval),
+            &parts(self.snapshot_interval, self.log_backup_interval),
         )?;
-        writer.gauge("backup_batch", "Last batch that can be restored", self.last_batch)?;
+        writer.gauge("backup_batch", "Last batch that can be restored", self.last_restorable_batch)?;
         writer.gauge(
             "backup_missing_batches",
             "Batches that are missing from the archive",

@@ -33,7 +33,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const RETENTION: Duration = Duration::from_secs(3600);
 const BACKUP_PLAN: BackupPlan = BackupPlan {
     snapshot_interval: Duration::from_secs(15 * 60),
-    log_interval: Duration::from_secs(2 * 60),
+    log_backup_interval: Duration::from_secs(2 * 60),
     retention: Some(RETENTION),
     log_retention: None,
 };
@@ -196,7 +196,7 @@ async fn restore(repository: Repository, target: Head, duration: Duration) -> Re
         }
         assert_eq!(blake3::hash(&recovery.read_chunk(file, 0).await.map_err(describe_fault)?), file.hash());
     }
-    for range in recovery.log_objects.iter().take_while(|(first, _)| *first <= target.batch) {
+    for range in recovery.log_object_batch_ranges.iter().take_while(|(first, _)| *first <= target.batch) {
         for record in recovery.log_object(*range).await.map_err(describe_fault)?.batches {
             if record.head.batch == head.batch + 1 && head.batch < target.batch {
                 head = record.head;

@@ -15,7 +15,7 @@ use crate::guards::Safeguard;
 use crate::renewal::RenewalTask;
 use crate::repository::parse_name_numbers;
 use crate::snapshots::SnapshotName;
-use crate::store::CONTACT_TIMEOUT;
+use crate::store::FIRST_REQUEST_RETRY_TIMEOUT;
 use crate::{Repository, RepositoryFault};
 
 pub(crate) const PINS_DIRECTORY: &str = "readers";
@@ -33,7 +33,7 @@ impl SnapshotPin {
     /// Protects `snapshot` from deletion by storing a pin, which is renewed in the background. If the repository is not
     /// writable, logs a warning and continues without a pin.
     pub(crate) async fn acquire(repository: &Repository, snapshot: &SnapshotName) -> Self {
-        let repository = Repository { retry_timeout: CONTACT_TIMEOUT, ..repository.clone() };
+        let repository = Repository { retry_timeout: FIRST_REQUEST_RETRY_TIMEOUT, ..repository.clone() };
         let name = format!("{}-{}", snapshot.path_in(PINS_DIRECTORY), next_u64(&OsEntropy));
         if let Err(fault) = repository.put(&name, Vec::new()).await {
             tracing::warn!(
@@ -62,7 +62,7 @@ impl SnapshotPin {
     pub async fn release(self) {
         if let Some((repository, name, renewal)) = self.0 {
             drop(renewal);
-            drop(timeout(CONTACT_TIMEOUT, repository.storage.remove(&[name])).await);
+            drop(timeout(FIRST_REQUEST_RETRY_TIMEOUT, repository.storage.remove(&[name])).await);
         }
     }
 }

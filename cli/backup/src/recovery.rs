@@ -61,7 +61,7 @@ impl RecoveryTarget {
 
 /// Returns the ranges of history that support point-in-time recovery, each as its first and last head.
 pub async fn restorable_ranges(repository: &Repository) -> Result<Vec<(Head, Head)>, RepositoryFault> {
-    let (log, mut ranges) = (repository.list_log_objects().await?, Vec::<(Head, Head)>::new());
+    let (log, mut ranges) = (repository.list_log_object_ranges().await?, Vec::<(Head, Head)>::new());
     for snapshot in repository.snapshots().await? {
         if ranges.last().is_none_or(|(_, last)| last.batch < snapshot.batch)
             && let Some(manifest) = repository.intact_manifest(&snapshot).await?
@@ -108,7 +108,7 @@ pub(crate) async fn plan_recovery(
         if target.is_some_and(|target| target.compare_head_to_target(manifest.head()).is_gt()) {
             continue;
         }
-        let log = repository.list_log_objects().await?;
+        let log = repository.list_log_object_ranges().await?;
         let objects = contiguous_objects_after(&log, snapshot.batch);
         let last_reached_batch = objects.last().map_or(snapshot.batch, |(_, last)| *last);
         let is_uncovered = match target {
@@ -126,18 +126,18 @@ pub(crate) async fn plan_recovery(
             }
         };
         if is_uncovered {
-            return Err(RepositoryFault::NotCovered(format!(
+            return Err(RepositoryFault::TargetNotRestorable(format!(
                 "the log ends, or has a gap, after batch {last_reached_batch}: use --until {last_reached_batch} to restore up to that batch"
             )));
         }
         let pin = SnapshotPin::acquire(&repository, snapshot).await;
-        let recovery = RecoveryPlan { repository, snapshot: *snapshot, manifest, log_objects: objects };
+        let recovery = RecoveryPlan { repository, snapshot: *snapshot, manifest, log_object_batch_ranges: objects };
         // Check that the snapshot still exists now that it is pinned. The writer deletes a manifest before it looks for
         // pins, so either the writer sees this pin or this check sees the deletion.
         recovery.require_snapshot_retained().await?;
         return Ok((recovery, pin));
     }
-    Err(RepositoryFault::NotCovered(
+    Err(RepositoryFault::TargetNotRestorable(
         "the repository has no intact snapshot from which to start this restore".to_owned(),
     ))
 }
@@ -148,7 +148,7 @@ pub(crate) struct RecoveryPlan {
     repository: Repository,
     snapshot: SnapshotName,
     pub(crate) manifest: BackupManifest,
-    pub(crate) log_objects: Vec<(u64, u64)>,
+    pub(crate) log_object_batch_ranges: Vec<(u64, u64)>,
 }
 
 impl RecoveryPlan {
@@ -172,7 +172,7 @@ impl RecoveryPlan {
         if self.repository.snapshots_including_expired().await?.contains(&self.snapshot) {
             return Ok(());
         }
-        Err(RepositoryFault::NotCovered(format!(
+        Err(RepositoryFault::TargetNotRestorable(format!(
             "the snapshot of batch {} was older than --keep and has just been deleted. Choose a later point in time. \
              Grant write access to readers/ in the repository, so that snapshots can be pinned while they are read",
             self.snapshot.batch
@@ -204,9 +204,9 @@ impl BackupSource for RecoverySource {
         let is_within_target = |record: &&ledger::batch::BatchRecord| {
             self.target.is_none_or(|target| target.compare_head_to_target(&record.head).is_le())
         };
-        let (mut bytes, count) = (0, saturating::to_u64(self.plan.log_objects.len()));
+        let (mut bytes, count) = (0, saturating::to_u64(self.plan.log_object_batch_ranges.len()));
         let mut signatures = 0;
-        for (done, (first, last)) in (1..).zip(self.plan.log_objects.iter().copied()) {
+        for (done, (first, last)) in (1..).zip(self.plan.log_object_batch_ranges.iter().copied()) {
             let last_applied_batch = state.head().batch;
             if first > last_applied_batch + 1 || self.target == Some(RecoveryTarget::Batch(last_applied_batch)) {
                 break;

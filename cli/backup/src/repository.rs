@@ -12,7 +12,7 @@ use object_store::{ObjectMeta, ObjectStore};
 use serde::{Deserialize, Serialize};
 
 use crate::protection::ObjectProtection;
-use crate::store::{CONTACT_TIMEOUT, ObjectStorage, READER_RETRY_TIMEOUT, with_retries};
+use crate::store::{FIRST_REQUEST_RETRY_TIMEOUT, ObjectStorage, READER_RETRY_TIMEOUT, with_retries};
 use crate::{RepositoryFault, StorageSettings, store};
 
 pub(crate) const METADATA_FILE: &str = "repository.json";
@@ -62,7 +62,7 @@ async fn write_metadata(objects: &dyn ObjectStorage, protection: &ObjectProtecti
     );
     let metadata = RepositoryMetadata { format: REPOSITORY_FORMAT_ID.to_owned(), encrypted, key_check };
     let metadata = Bytes::from(format!("{:#}\n", serde_json::json!(metadata)));
-    with_retries(CONTACT_TIMEOUT, || objects.store(METADATA_FILE, metadata.clone())).await
+    with_retries(FIRST_REQUEST_RETRY_TIMEOUT, || objects.store(METADATA_FILE, metadata.clone())).await
 }
 
 impl Repository {
@@ -118,8 +118,9 @@ impl Repository {
         let protection = load_protection(key_file)?;
         let directory = (!store::is_remote(location)).then(|| location.into());
         let repository = Self { directory, ..Self::new(Arc::new(store::open_store(location, settings)?), protection) };
-        let metadata =
-            with_retries(CONTACT_TIMEOUT, || repository.storage.fetch(METADATA_FILE)).await?.ok_or_else(missing)?;
+        let metadata = with_retries(FIRST_REQUEST_RETRY_TIMEOUT, || repository.storage.fetch(METADATA_FILE))
+            .await?
+            .ok_or_else(missing)?;
         let metadata: RepositoryMetadata = serde_json::from_slice(&metadata)
             .map_err(|_malformed| RepositoryFault::ObjectCorrupt(METADATA_FILE.to_owned()))?;
         if metadata.format != REPOSITORY_FORMAT_ID {
@@ -152,13 +153,14 @@ impl Repository {
         if !store::is_remote(location) {
             let create_result =
                 std::fs::create_dir_all(location).and_then(|()| seams::files::sync_directory_of(Path::new(location)));
-            create_result.map_err(|fault| RepositoryFault::Location(format!("{location}: {fault}")))?;
+            create_result.map_err(|fault| RepositoryFault::UnusableLocation(format!("{location}: {fault}")))?;
         }
         let store = store::open_store(location, &StorageSettings::from_environment())?;
         // Refuse a location that contains unrelated files, because the clean-up of expired backups deletes objects that
         // it does not recognise.
         let listing =
-            with_retries(CONTACT_TIMEOUT, || async { Ok(store.list_with_delimiter(None).await?) }.boxed()).await?;
+            with_retries(FIRST_REQUEST_RETRY_TIMEOUT, || async { Ok(store.list_with_delimiter(None).await?) }.boxed())
+                .await?;
         let mut names = listing.objects.iter().map(|object| &object.location).chain(&listing.common_prefixes);
         if let Some(found) = names.find(|name| name.as_ref() != "lost+found") {
             return Err(BackupFault::NotEmpty { directory: location.into(), existing_entry: found.to_string() }.into());
@@ -172,7 +174,7 @@ impl Repository {
 
     /// Opens or creates an unencrypted repository in the given storage, such as a simulated one.
     pub async fn open_in_store(store: Arc<dyn ObjectStore>) -> Result<Self, RepositoryFault> {
-        if with_retries(CONTACT_TIMEOUT, || store.fetch(METADATA_FILE)).await?.is_none() {
+        if with_retries(FIRST_REQUEST_RETRY_TIMEOUT, || store.fetch(METADATA_FILE)).await?.is_none() {
             write_metadata(&store, &ObjectProtection::Checksum).await?;
         }
         Ok(Self::new(Arc::new(store), ObjectProtection::Checksum))

@@ -6,26 +6,26 @@
 
 use crate::{Repository, RepositoryFault};
 
-pub(crate) const RESERVE_DIRECTORY: &str = "reserve";
+pub(crate) const RESERVED_SPACE_DIRECTORY: &str = "reserve";
 /// The maximum size of the placeholder object that reserves storage space. It matches the largest regular object, so
 /// the same request timeouts suffice.
-const RESERVE_BYTES_MAX: u64 = 8 << 20;
+const RESERVED_SPACE_BYTES_MAX: u64 = 8 << 20;
 
 impl Repository {
-    /// Reserves about `snapshot_bytes` of storage, up to `RESERVE_BYTES_MAX`.
+    /// Reserves about `snapshot_bytes` of storage, up to `RESERVED_SPACE_BYTES_MAX`.
     pub(crate) async fn reserve_space(&self, snapshot_bytes: u64) -> Result<(), RepositoryFault> {
-        let bytes = snapshot_bytes.min(RESERVE_BYTES_MAX);
-        if self.list(RESERVE_DIRECTORY).await?.iter().any(|object| object.size >= bytes / 2) {
+        let bytes = snapshot_bytes.min(RESERVED_SPACE_BYTES_MAX);
+        if self.list(RESERVED_SPACE_DIRECTORY).await?.iter().any(|object| object.size >= bytes / 2) {
             return Ok(());
         }
-        self.put(&reserve_path(), vec![0; usize::try_from(bytes).unwrap_or_default()]).await
+        self.put(&reserved_space_path(), vec![0; usize::try_from(bytes).unwrap_or_default()]).await
     }
 
     pub(crate) async fn release_reserved_space(&self) -> Result<(), RepositoryFault> {
-        self.delete(vec![reserve_path()]).await
+        self.delete(vec![reserved_space_path()]).await
     }
 }
 
-fn reserve_path() -> String {
-    format!("{RESERVE_DIRECTORY}/space")
+fn reserved_space_path() -> String {
+    format!("{RESERVED_SPACE_DIRECTORY}/space")
 }

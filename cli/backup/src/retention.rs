@@ -20,12 +20,12 @@ use crate::guards::Safeguard;
 use crate::snapshots::{CHUNKS_DIRECTORY, SnapshotName, chunk_names};
 use crate::{BackupPlan, LogRetention, Repository, RepositoryFault};
 
-pub(crate) const EXPIRED_DIRECTORY: &str = "expired";
+pub(crate) const EXPIRED_SNAPSHOTS_DIRECTORY: &str = "expired";
 /// The maximum grace period of an expired snapshot, chosen to be longer than a restore takes.
 const GRACE_PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The shortest retention period (`--keep`) for which expired snapshots get a grace period before deletion. Shorter
 /// periods are meant for experiments.
-const GRACE_PERIOD_RETENTION_THRESHOLD: Duration = Duration::from_secs(60);
+const RETENTION_WITH_GRACE_PERIOD_MIN: Duration = Duration::from_secs(60);
 /// The maximum plausible difference between the local clock and the ledger's clock.
 const CLOCK_SKEW_MAX_MS: u64 = 3_600_000;
 
@@ -52,7 +52,7 @@ pub(crate) fn saturating_millis(duration: Duration) -> u64 {
 
 /// How long a snapshot can still be read after it has expired.
 pub(crate) fn grace_period(retention: Duration) -> Duration {
-    if retention < GRACE_PERIOD_RETENTION_THRESHOLD { Duration::ZERO } else { GRACE_PERIOD_MAX.min(retention / 2) }
+    if retention < RETENTION_WITH_GRACE_PERIOD_MIN { Duration::ZERO } else { GRACE_PERIOD_MAX.min(retention / 2) }
 }
 
 /// Whether the storage accepts new objects.
@@ -157,7 +157,9 @@ impl Repository {
             (Some(_), StorageSpaceStatus::Available) => {
                 self.unsearched_snapshots(
                     self,
-                    &self.missing_batches(plan, &self.list_log_objects().await?, u64::MAX, clocks.local_ms).await?,
+                    &self
+                        .missing_batches(plan, &self.list_log_object_ranges().await?, u64::MAX, clocks.local_ms)
+                        .await?,
                 )
                 .await?
             }
@@ -178,7 +180,7 @@ impl Repository {
         for (snapshot, _, manifest) in &expiring_snapshots {
             if let Some(manifest) = manifest.as_ref().filter(|_| space == StorageSpaceStatus::Available) {
                 let content = [&clocks.ledger_ms.to_le_bytes()[..], manifest.to_json().to_string().as_bytes()].concat();
-                self.put(&snapshot.path_in(EXPIRED_DIRECTORY), content).await?;
+                self.put(&snapshot.path_in(EXPIRED_SNAPSHOTS_DIRECTORY), content).await?;
             }
             self.delete(vec![snapshot.path()]).await?;
         }
@@ -187,12 +189,12 @@ impl Repository {
         } else {
             Duration::ZERO
         };
-        for snapshot in self.snapshots_in(EXPIRED_DIRECTORY).await?.into_iter().filter(is_deletable) {
-            let expiry_record = RepositoryFault::skip_if_corrupt(self.expired_manifest(&snapshot).await)?;
+        for snapshot in self.snapshots_in(EXPIRED_SNAPSHOTS_DIRECTORY).await?.into_iter().filter(is_deletable) {
+            let expiry_record = RepositoryFault::skip_if_corrupt(self.expiry_time_and_manifest(&snapshot).await)?;
             if grace.is_zero()
                 || expiry_record.is_none_or(|(expired_at_ms, _)| expired_at_ms <= age_calculator.cutoff_ms(grace))
             {
-                self.delete(vec![snapshot.path_in(EXPIRED_DIRECTORY)]).await?;
+                self.delete(vec![snapshot.path_in(EXPIRED_SNAPSHOTS_DIRECTORY)]).await?;
             }
         }
         match (self.delete_unused_chunks().await?, plan.log_retention) {
@@ -217,8 +219,8 @@ impl Repository {
         for snapshot in self.snapshots().await? {
             manifests.push(self.manifest(&snapshot).await?);
         }
-        for snapshot in self.snapshots_in(EXPIRED_DIRECTORY).await? {
-            let expiry_record = RepositoryFault::skip_if_corrupt(self.expired_manifest(&snapshot).await)?;
+        for snapshot in self.snapshots_in(EXPIRED_SNAPSHOTS_DIRECTORY).await? {
+            let expiry_record = RepositoryFault::skip_if_corrupt(self.expiry_time_and_manifest(&snapshot).await)?;
             manifests.extend(expiry_record.map(|(_, manifest)| manifest));
         }
         let needed_chunks: BTreeSet<_> =
@@ -230,8 +232,11 @@ impl Repository {
     }
 
     /// Returns the time at which a snapshot expired, by the ledger's clock, and the snapshot's manifest.
-    async fn expired_manifest(&self, snapshot: &SnapshotName) -> Result<(u64, BackupManifest), RepositoryFault> {
-        let name = snapshot.path_in(EXPIRED_DIRECTORY);
+    async fn expiry_time_and_manifest(
+        &self,
+        snapshot: &SnapshotName,
+    ) -> Result<(u64, BackupManifest), RepositoryFault> {
+        let name = snapshot.path_in(EXPIRED_SNAPSHOTS_DIRECTORY);
         let content = self.get(&name).await?;
         let (expired_at_ms, manifest) = content.split_first_chunk().ok_or(RepositoryFault::ObjectCorrupt(name))?;
         Ok((u64::from_le_bytes(*expired_at_ms), BackupManifest::read(manifest)?))
@@ -241,7 +246,7 @@ impl Repository {
     /// [`Self::current_or_expired_manifest`], this reads `snapshots/` before `expired/`, so that a manifest that moves
     /// concurrently is not missed.
     pub(crate) async fn snapshots_including_expired(&self) -> Result<BTreeSet<SnapshotName>, RepositoryFault> {
-        Ok(self.snapshots().await?.into_iter().chain(self.snapshots_in(EXPIRED_DIRECTORY).await?).collect())
+        Ok(self.snapshots().await?.into_iter().chain(self.snapshots_in(EXPIRED_SNAPSHOTS_DIRECTORY).await?).collect())
     }
 
     /// Reads a snapshot's manifest, even if the snapshot has expired. Logs a warning and returns `None` if the manifest
@@ -252,7 +257,7 @@ impl Repository {
     ) -> Result<Option<BackupManifest>, RepositoryFault> {
         let read = self.manifest(snapshot).await;
         if matches!(read, Err(RepositoryFault::ObjectCorrupt(_))) {
-            match self.expired_manifest(snapshot).await {
+            match self.expiry_time_and_manifest(snapshot).await {
                 Err(RepositoryFault::ObjectCorrupt(_)) => {}
                 expired => {
                     tracing::warn!(

@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::guards::Safeguard;
-use crate::lineage::RepositoryLineage;
+use crate::lineage::RecordedIdentityAndHead;
 use crate::log::{LogEnd, contiguous_objects_after};
 use crate::retention::{ClockReadings, StorageSpaceStatus};
 use crate::snapshots::read_snapshot_header;
@@ -24,12 +24,12 @@ use crate::store::WRITER_RETRY_TIMEOUT;
 use crate::{BackupMetrics, LogRetention, PreviousRepository, Repository, RepositoryFault};
 
 /// How long to retry when no node is usable. This is long enough for a node to restart.
-const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
+const NO_USABLE_NODE_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a running node may take to catch up or to regain its quorum. The same limit applies to storage outages.
 const CATCH_UP_TIMEOUT: Duration = WRITER_RETRY_TIMEOUT;
-const CONTACT_RETRY_DELAY: Duration = Duration::from_millis(500);
+const NODE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The initial and the maximum backoff after a failed snapshot.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
+const SNAPSHOT_RETRY_BACKOFF_BOUNDS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
 /// The number of older attestations that are copied again when a log backup starts from a snapshot, because it is
 /// unknown which attestations the snapshot contains.
 ///
@@ -43,7 +43,7 @@ pub struct BackupPlan {
     /// Time between two snapshots.
     pub snapshot_interval: Duration,
     /// The interval at which new batches are copied to the repository.
-    pub log_interval: Duration,
+    pub log_backup_interval: Duration,
     /// How far back a restore can go. If `None`, nothing is deleted.
     pub retention: Option<Duration>,
     /// How long the log of batches is retained (`--keep-log`). Setting this makes the repository the ledger's archive.
@@ -76,7 +76,7 @@ pub struct BackupJob<N> {
     ///
     /// The lock is held from verifying a node until its data is stored, so that the log and the snapshots never come
     /// from conflicting clusters.
-    lineage: Mutex<Option<RepositoryLineage>>,
+    recorded_identity_and_head: Mutex<Option<RecordedIdentityAndHead>>,
     has_verified_a_node: AtomicBool,
     metrics: watch::Sender<BackupMetrics>,
     snapshot_trigger: Notify,
@@ -92,7 +92,7 @@ pub struct BackupJob<N> {
 
 /// The position at which copying the log resumes, and the node that last supplied the log.
 #[derive(Default)]
-struct LogCursor {
+struct LogBackupCursor {
     end: Option<LogEnd>,
     node_index: usize,
     /// The last signed head that was stored.
@@ -102,15 +102,19 @@ struct LogCursor {
 impl<N: BackupNode> BackupJob<N> {
     /// Creates a job. `repository` must come from a [`crate::WriterLease`].
     pub fn new(repository: Repository, nodes: Vec<N>, clock: Arc<dyn Clock>, plan: BackupPlan) -> Self {
-        let BackupPlan { snapshot_interval, log_interval, .. } = plan;
+        let BackupPlan { snapshot_interval, log_backup_interval: log_interval, .. } = plan;
         Self {
             repository,
             nodes,
             clock,
             plan,
-            lineage: Mutex::new(None),
+            recorded_identity_and_head: Mutex::new(None),
             has_verified_a_node: AtomicBool::new(false),
-            metrics: watch::Sender::new(BackupMetrics { snapshot_interval, log_interval, ..BackupMetrics::default() }),
+            metrics: watch::Sender::new(BackupMetrics {
+                snapshot_interval,
+                log_backup_interval: log_interval,
+                ..BackupMetrics::default()
+            }),
             snapshot_trigger: Notify::new(),
             log_backup_trigger: Notify::new(),
             maintenance_trigger: Notify::new(),
@@ -169,7 +173,7 @@ impl<N: BackupNode> BackupJob<N> {
     /// If the storage fails, or no node of the ledger can be used.
     pub async fn run_once(&self, progress: BackupProgressCallback<'_>) -> Result<SnapshotSummary, RepositoryFault> {
         let summary = self.take_snapshot(progress).await?;
-        let mut cursor = LogCursor::default();
+        let mut cursor = LogBackupCursor::default();
         retry_while_catching_up(async || self.copy_log(&mut cursor).await).await?;
         match Box::pin(self.run_maintenance(&mut None)).await {
             // Treat a failure of backfilling or indexing as a warning. The backup itself is complete, and the user
@@ -196,7 +200,7 @@ impl<N: BackupNode> BackupJob<N> {
         tokio::select! {
             biased;
             result = self.snapshot_loop() => result,
-            result = self.log_loop() => result,
+            result = self.log_backup_loop() => result,
             result = Box::pin(self.maintenance_loop()) => result,
         }
     }
@@ -220,7 +224,7 @@ impl<N: BackupNode> BackupJob<N> {
                 Ok(snapshots) => break snapshots,
                 Err(fault) => self.record_failure_unless_fatal("snapshot", fault)?,
             }
-            sleep(RETRY_BACKOFF.0).await;
+            sleep(SNAPSHOT_RETRY_BACKOFF_BOUNDS.0).await;
         };
         // Derive the schedule from the stored snapshots, so that a restart does not change it. Ignore future times,
         // which come from a wrong clock.
@@ -231,19 +235,19 @@ impl<N: BackupNode> BackupJob<N> {
             let age = self.now().saturating_sub(self.metrics.borrow().last_snapshot_started_at);
             let _due_or_needed =
                 timeout(self.plan.snapshot_interval.saturating_sub(age), self.snapshot_trigger.notified()).await;
-            let mut pause = RETRY_BACKOFF.0;
+            let mut pause = SNAPSHOT_RETRY_BACKOFF_BOUNDS.0;
             while let Err(fault) = self.take_snapshot(&|_, _| {}).await {
                 self.metrics.send_modify(|metrics| metrics.snapshot_storage_failed |= fault.is_storage_failure());
                 self.record_failure_unless_fatal("snapshot", fault)?;
                 sleep(pause).await;
-                pause = RETRY_BACKOFF.1.min(2 * pause);
+                pause = SNAPSHOT_RETRY_BACKOFF_BOUNDS.1.min(2 * pause);
             }
             self.log_backup_trigger.notify_one();
         }
     }
 
-    async fn log_loop(&self) -> Result<Infallible, RepositoryFault> {
-        let mut cursor = LogCursor::default();
+    async fn log_backup_loop(&self) -> Result<Infallible, RepositoryFault> {
+        let mut cursor = LogBackupCursor::default();
         loop {
             if let Err(fault) = self.copy_log(&mut cursor).await {
                 // Trigger a snapshot, which lets the log resume after a gap, and which deletes expired data if the
@@ -256,7 +260,7 @@ impl<N: BackupNode> BackupJob<N> {
                 self.metrics.send_modify(|metrics| metrics.log_storage_failed |= fault.is_storage_failure());
                 self.record_failure_unless_fatal("log", fault)?;
             }
-            let _due_or_possible = timeout(self.plan.log_interval, self.log_backup_trigger.notified()).await;
+            let _due_or_possible = timeout(self.plan.log_backup_interval, self.log_backup_trigger.notified()).await;
         }
     }
 
@@ -286,10 +290,10 @@ impl<N: BackupNode> BackupJob<N> {
                     Err(fault) => return Err(fault),
                 }
             }
-            if problems.is_empty() || started.elapsed() >= CONTACT_TIMEOUT {
+            if problems.is_empty() || started.elapsed() >= NO_USABLE_NODE_RETRY_TIMEOUT {
                 return Err(self.no_usable_node_fault(&problems, fork_reasons));
             }
-            sleep(CONTACT_RETRY_DELAY).await;
+            sleep(NODE_RETRY_DELAY).await;
         }
     }
 
@@ -315,11 +319,11 @@ impl<N: BackupNode> BackupJob<N> {
     async fn verify_node(
         &self,
         node: &N,
-    ) -> Result<(MutexGuard<'_, Option<RepositoryLineage>>, NodeReport), RepositoryFault> {
-        let mut guard = self.lineage.lock().await;
+    ) -> Result<(MutexGuard<'_, Option<RecordedIdentityAndHead>>, NodeReport), RepositoryFault> {
+        let mut guard = self.recorded_identity_and_head.lock().await;
         let lineage = match &mut *guard {
             Some(lineage) => lineage,
-            unknown => unknown.insert(self.repository.lineage().await?),
+            unknown => unknown.insert(self.repository.recorded_identity_and_head().await?),
         };
         let report = node.fetch_report().await?;
         lineage.verify_node(node, &report).await?;
@@ -392,11 +396,11 @@ impl<N: BackupNode> BackupJob<N> {
     ) -> Result<ClockReadings, RepositoryFault> {
         let node_check = async {
             if !Safeguard::NodeRecheckAfterSnapshot.is_enabled() {
-                return Ok((self.lineage.lock().await, initial_report.clone()));
+                return Ok((self.recorded_identity_and_head.lock().await, initial_report.clone()));
             }
             let (guard, report) = self.verify_node(node).await?;
             initial_report.require_incarnation(&report.identity.incarnation)?;
-            RepositoryLineage::from_report(initial_report, *manifest.head()).verify_node(node, &report).await?;
+            RecordedIdentityAndHead::from_report(initial_report, *manifest.head()).verify_node(node, &report).await?;
             Ok((guard, report))
         };
         // Make the error retryable: the next attempt decides whether any node belongs to the repository's ledger.
@@ -414,10 +418,10 @@ impl<N: BackupNode> BackupJob<N> {
 
     /// Copies new batches, starting at the cursor or else at the end of the repository's log. Copies nothing before the
     /// first snapshot exists.
-    async fn copy_log(&self, cursor: &mut LogCursor) -> Result<(), RepositoryFault> {
+    async fn copy_log(&self, cursor: &mut LogBackupCursor) -> Result<(), RepositoryFault> {
         let started = self.now();
         self.repository.check_metadata_and_lease().await?;
-        let LogCursor { end, last_stored_signed_head: last_signed, .. } = cursor;
+        let LogBackupCursor { end, last_stored_signed_head: last_signed, .. } = cursor;
         let copy = async |node: &N| {
             // Read the signed head before the report, so that the copied log includes the signed head's batch.
             let signed = node.signed_head().await?;
@@ -440,7 +444,7 @@ impl<N: BackupNode> BackupJob<N> {
                 self.maintenance_trigger.notify_one();
             }
             self.metrics.send_modify(|metrics| {
-                (metrics.last_log_backup_started_at, metrics.last_batch) = (started, end.head.batch);
+                (metrics.last_log_backup_started_at, metrics.last_restorable_batch) = (started, end.head.batch);
                 metrics.incarnation = report.identity.incarnation.as_slice().try_into().ok();
                 metrics.log_storage_failed = false;
             });
@@ -486,7 +490,7 @@ impl<N: BackupNode> BackupJob<N> {
     /// Finds the position at which the log backup resumes. The search starts at the newest snapshot that the stored log
     /// reaches, and follows the log to its end or first gap. Batches after a gap are copied again.
     async fn find_log_end(&self, node: &N) -> Result<Option<LogEnd>, RepositoryFault> {
-        let log = self.repository.list_log_objects().await?;
+        let log = self.repository.list_log_object_ranges().await?;
         let highest = log.iter().map(|(_, last)| *last).max().unwrap_or_default();
         let snapshots = self.repository.snapshots().await?;
         let from = snapshots.iter().map(|snapshot| snapshot.batch).rfind(|batch| *batch <= highest).unwrap_or(highest);
@@ -537,7 +541,7 @@ async fn retry_while_catching_up<T>(
             return Err(problem.into());
         }
         tracing::warn!(%problem, "no node can serve a current backup yet: retrying");
-        sleep(RETRY_BACKOFF.0).await;
+        sleep(SNAPSHOT_RETRY_BACKOFF_BOUNDS.0).await;
     }
 }
 

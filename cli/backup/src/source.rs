@@ -25,7 +25,7 @@ pub struct ClusterIdentity {
     /// The cluster's incarnation id, which is empty before protocol 6.
     pub incarnation: Vec<u8>,
     /// The node id and public key of each cluster member.
-    pub members: BTreeSet<(u64, Vec<u8>)>,
+    pub member_ids_and_keys: BTreeSet<(u64, Vec<u8>)>,
 }
 
 /// A node's state after it has applied every write that its cluster has acknowledged.

@@ -18,7 +18,7 @@ use crate::settings::Bucket;
 use crate::{RepositoryFault, StorageSettings};
 
 /// How long the first request to the storage is retried. This is short because the address may be mistyped.
-pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const FIRST_REQUEST_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a writer retries a request before it counts a failure and restarts the snapshot or the log copy.
 pub(crate) const WRITER_RETRY_TIMEOUT: Duration = Duration::from_secs(2 * 60);
 /// How long a restore or another reader retries a storage request. The timeout is long, because giving up can lose
@@ -27,7 +27,7 @@ pub(crate) const READER_RETRY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// The minimum number of attempts, because one attempt that times out can use up the whole retry timeout.
 const ATTEMPTS_MIN: u32 = 3;
 /// The initial and the maximum backoff between attempts.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(15));
+const RETRY_BACKOFF_BOUNDS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(15));
 
 pub(crate) type StorageFuture<'a, T> = BoxFuture<'a, Result<T, RepositoryFault>>;
 
@@ -102,7 +102,7 @@ pub(crate) async fn with_retries<'a, T>(
     retry_timeout: Duration,
     attempt: impl Fn() -> StorageFuture<'a, T>,
 ) -> Result<T, RepositoryFault> {
-    let (started, mut attempts, mut pause) = (Instant::now(), 1, RETRY_BACKOFF.0);
+    let (started, mut attempts, mut pause) = (Instant::now(), 1, RETRY_BACKOFF_BOUNDS.0);
     loop {
         match attempt().await {
             Err(RepositoryFault::StoreUnavailable(fault))
@@ -114,7 +114,7 @@ pub(crate) async fn with_retries<'a, T>(
             response => return response,
         }
         sleep(pause).await;
-        (attempts, pause) = (attempts + 1, RETRY_BACKOFF.1.min(2 * pause));
+        (attempts, pause) = (attempts + 1, RETRY_BACKOFF_BOUNDS.1.min(2 * pause));
     }
 }
 

@@ -23,8 +23,8 @@ use crate::log::LOG_DIRECTORY;
 use crate::readers::PINS_DIRECTORY;
 use crate::renewal::RenewalTask;
 use crate::repository::{LeaseId, METADATA_FILE, parse_name_numbers};
-use crate::reserve::RESERVE_DIRECTORY;
-use crate::retention::EXPIRED_DIRECTORY;
+use crate::reserve::RESERVED_SPACE_DIRECTORY;
+use crate::retention::EXPIRED_SNAPSHOTS_DIRECTORY;
 use crate::snapshots::{CHUNKS_DIRECTORY, SNAPSHOTS_DIRECTORY};
 use crate::store::{WRITER_RETRY_TIMEOUT, with_retries};
 use crate::{Repository, RepositoryFault};
@@ -129,13 +129,13 @@ fn remove_unfinished_uploads(directory: &Path) {
     for subdirectory in [
         "",
         SNAPSHOTS_DIRECTORY,
-        EXPIRED_DIRECTORY,
+        EXPIRED_SNAPSHOTS_DIRECTORY,
         CHUNKS_DIRECTORY,
         LOG_DIRECTORY,
         IDENTITIES_DIRECTORY,
         PINS_DIRECTORY,
         WRITERS_DIRECTORY,
-        RESERVE_DIRECTORY,
+        RESERVED_SPACE_DIRECTORY,
     ]
     .into_iter()
     .chain(archive_directories)

@@ -168,7 +168,7 @@ impl RecomputedHistory {
 }
 
 /// Counts the allocations of the assets in `supply` that were neither settled nor refunded.
-fn count_locked_allocations(history: &RecomputedHistory, supply: &[(AssetType, Quantity)]) -> usize {
+fn count_unspent_allocations(history: &RecomputedHistory, supply: &[(AssetType, Quantity)]) -> usize {
     let is_workload_asset = |asset: &AssetType| supply.iter().any(|(issued, _)| issued == asset);
     let locked =
         |contract: &&Contract| matches!(contract, Contract::Allocation(locked) if is_workload_asset(&locked.asset));
@@ -203,7 +203,7 @@ fn check_history(
         problem(format!("{missing} acknowledged transactions are not committed there"));
         report.lost += saturating::to_u64(missing);
     }
-    let locked_allocation_count = count_locked_allocations(history, expected.supply);
+    let locked_allocation_count = count_unspent_allocations(history, expected.supply);
     if locked_allocation_count > 0 {
         problem(format!("{locked_allocation_count} allocations are still locked"));
         report.locked += saturating::to_u64(locked_allocation_count);

@@ -19,14 +19,14 @@ use crate::report::{LatencyPercentiles, OfferedLoad, PerSecondMetrics, Report, u
 const LATENCY_MICROS_MAX: u64 = 600_000_000;
 /// The precision of the latency histograms, in significant digits. The first value applies to the whole run, and the
 /// second to the many per-second histograms.
-const HISTOGRAM_SIGNIFICANT_DIGITS: (u8, u8) = (3, 2);
+const OVERALL_AND_PER_SECOND_HISTOGRAM_DIGITS: (u8, u8) = (3, 2);
 
 /// Records the counts and latencies of one benchmark run. A progress display can read them while the workers are
 /// recording.
 #[derive(Debug)]
 pub struct Meter {
     /// The meter that aggregates all runs. It receives every count except the offered load.
-    parent: Option<Arc<Meter>>,
+    aggregate_meter: Option<Arc<Meter>>,
     measured_interval: OnceLock<MeasuredInterval>,
     created_at: Instant,
     /// The number of committed settlements, including those outside the measurement window.
@@ -62,12 +62,12 @@ struct PeriodStatistics {
 impl Default for Meter {
     fn default() -> Self {
         let state = MeterState {
-            overall_statistics: PeriodStatistics::new(HISTOGRAM_SIGNIFICANT_DIGITS.0),
+            overall_statistics: PeriodStatistics::new(OVERALL_AND_PER_SECOND_HISTOGRAM_DIGITS.0),
             statistics_by_second: Vec::new(),
             rejections_by_reason: BTreeMap::new(),
         };
         Self {
-            parent: None,
+            aggregate_meter: None,
             measured_interval: OnceLock::new(),
             created_at: Instant::now(),
             settlement_count: AtomicU64::new(0),
@@ -79,8 +79,8 @@ impl Default for Meter {
 impl Meter {
     /// Creates a meter for one run that also adds its counts, except the offered load, to `parent`.
     #[must_use]
-    pub fn with_parent(parent: &Arc<Self>) -> Self {
-        Self { parent: Some(Arc::clone(parent)), ..Self::default() }
+    pub fn with_aggregate_meter(parent: &Arc<Self>) -> Self {
+        Self { aggregate_meter: Some(Arc::clone(parent)), ..Self::default() }
     }
 
     /// Sets the measurement window, which starts at `begin` and lasts for `length`. Later calls have no effect. Without
@@ -91,14 +91,14 @@ impl Meter {
 
     /// Counts a committed transaction that was submitted at `started_at`.
     pub fn record_transaction(&self, started_at: Instant) {
-        self.parent.iter().for_each(|parent| parent.record_transaction(started_at));
+        self.aggregate_meter.iter().for_each(|parent| parent.record_transaction(started_at));
         self.update_counts(Instant::now(), |counts| counts.transaction_count += 1);
         self.record_latency(started_at, |counts| &mut counts.transaction_latency);
     }
 
     /// Counts the settlements that one transaction committed. `started_at` is their actual or scheduled start.
     pub fn record_settlements(&self, count: u64, started_at: Instant) {
-        self.parent.iter().for_each(|parent| parent.record_settlements(count, started_at));
+        self.aggregate_meter.iter().for_each(|parent| parent.record_settlements(count, started_at));
         self.settlement_count.fetch_add(count, Ordering::Relaxed);
         self.update_counts(Instant::now(), |counts| counts.settlement_count += count);
         self.record_latency(started_at, |counts| &mut counts.settlement_latency);
@@ -106,14 +106,14 @@ impl Meter {
 
     /// Counts a rejected transaction under its rejection reason.
     pub fn record_rejection(&self, rejection: &ledger::Rejection) {
-        self.parent.iter().for_each(|parent| parent.record_rejection(rejection));
+        self.aggregate_meter.iter().for_each(|parent| parent.record_rejection(rejection));
         let name = format!("{} {}", rejection.code(), rejection.name());
         *self.state.lock().rejections_by_reason.entry(name).or_default() += 1;
     }
 
     /// Counts a transaction that no node accepted.
     pub fn record_refusal(&self) {
-        self.parent.iter().for_each(|parent| parent.record_refusal());
+        self.aggregate_meter.iter().for_each(|parent| parent.record_refusal());
         self.update_counts(Instant::now(), |counts| counts.refused_submission_count += 1);
     }
 
@@ -136,7 +136,8 @@ impl Meter {
     #[must_use]
     pub fn settlement_latency_per_period(&self, period_seconds: usize) -> Vec<LatencyPercentiles> {
         let merged_percentiles = |seconds: &[PeriodStatistics]| {
-            let mut merged_histogram = PeriodStatistics::new(HISTOGRAM_SIGNIFICANT_DIGITS.1).settlement_latency;
+            let mut merged_histogram =
+                PeriodStatistics::new(OVERALL_AND_PER_SECOND_HISTOGRAM_DIGITS.1).settlement_latency;
             seconds.iter().for_each(|second| merged_histogram += &second.settlement_latency);
             percentiles(&merged_histogram)
         };
@@ -235,7 +236,7 @@ impl Meter {
 impl MeterState {
     fn statistics_for_second(&mut self, index: usize) -> &mut PeriodStatistics {
         while self.statistics_by_second.len() <= index {
-            self.statistics_by_second.push(PeriodStatistics::new(HISTOGRAM_SIGNIFICANT_DIGITS.1));
+            self.statistics_by_second.push(PeriodStatistics::new(OVERALL_AND_PER_SECOND_HISTOGRAM_DIGITS.1));
         }
         &mut self.statistics_by_second[index]
     }

@@ -13,14 +13,18 @@ use tokio::time::Instant;
 pub struct WorkerPool<W> {
     idle_workers: VecDeque<W>,
     waiting_arrivals: VecDeque<Instant>,
-    wait_max: Duration,
+    arrival_wait_max: Duration,
 }
 
 impl<W> WorkerPool<W> {
     /// Creates a pool in which all workers are idle. A queued request times out after waiting `wait_max` for a worker.
     #[must_use]
     pub fn new(workers: impl IntoIterator<Item = W>, wait_max: Duration) -> Self {
-        Self { idle_workers: workers.into_iter().collect(), waiting_arrivals: VecDeque::new(), wait_max }
+        Self {
+            idle_workers: workers.into_iter().collect(),
+            waiting_arrivals: VecDeque::new(),
+            arrival_wait_max: wait_max,
+        }
     }
 
     /// Queues a request that is scheduled to start at `due`. Requests must be queued in chronological order.
@@ -45,7 +49,7 @@ impl<W> WorkerPool<W> {
     /// Removes the oldest queued request if it has timed out, and returns its scheduled start.
     pub fn pop_timed_out(&mut self, now: Instant) -> Option<Instant> {
         let scheduled_at = *self.waiting_arrivals.front()?;
-        if now.saturating_duration_since(scheduled_at) <= self.wait_max {
+        if now.saturating_duration_since(scheduled_at) <= self.arrival_wait_max {
             return None;
         }
         self.waiting_arrivals.pop_front()

@@ -71,7 +71,7 @@ pub async fn sample_resource_usage(
         ticks.tick().await;
         let seconds = begin.elapsed().as_secs_f64();
         for ((process, metrics), cpu_baseline) in monitored.iter().zip(&mut metrics).zip(&mut cpu_baseline) {
-            let Some((cpu, rss_bytes)) = cpu_and_memory_usage(process.pid) else { continue };
+            let Some((cpu, rss_bytes)) = cpu_seconds_and_resident_bytes(process.pid) else { continue };
             let cpu_seconds = cpu - *cpu_baseline.get_or_insert(cpu);
             metrics.samples.push(ProcessSample { seconds, cpu_seconds, rss_bytes });
         }
@@ -83,7 +83,7 @@ pub async fn sample_resource_usage(
 
 /// Returns a process's CPU time in seconds and resident memory in bytes, or `None` if the process has exited.
 #[must_use]
-pub fn cpu_and_memory_usage(pid: u32) -> Option<(f64, u64)> {
+pub fn cpu_seconds_and_resident_bytes(pid: u32) -> Option<(f64, u64)> {
     let stat = Process::new(pid.try_into().ok()?).ok()?.stat().ok()?;
     Some((
         u64_to_f64(stat.utime + stat.stime) / u64_to_f64(procfs::ticks_per_second()),

@@ -103,7 +103,8 @@ pub async fn audit_proofs(
     let statistics = &audit.statistics;
     let seconds = u64_to_f64(statistics.total_us) / 1e6;
     let rate = if seconds > 0.0 { u64_to_f64(statistics.transactions) / seconds } else { 0.0 };
-    let [attestation_lag_ms, attestation_lag_batches] = attestation_lags(&arrivals.lock(), &audit.log_times);
+    let [attestation_lag_ms, attestation_lag_batches] =
+        attestation_lag_millis_and_batches(&arrivals.lock(), &audit.log_times);
     report.proofs = Some(ProofMetrics {
         attested_batches: audit.attested_batches,
         attested_transactions: audit.attested_transactions,
@@ -141,7 +142,10 @@ async fn await_provers(client: &Client) -> Result<(), String> {
 
 /// Returns the percentiles of the attestation lag, in milliseconds and in batches. A batch's lag ends when the first
 /// attestation that covers it arrives.
-fn attestation_lags(arrivals: &BTreeMap<u64, u64>, log_times: &BTreeMap<u64, LogTime>) -> [LatencyPercentiles; 2] {
+fn attestation_lag_millis_and_batches(
+    arrivals: &BTreeMap<u64, u64>,
+    log_times: &BTreeMap<u64, LogTime>,
+) -> [LatencyPercentiles; 2] {
     let (mut millis, mut batches) = (Vec::new(), Vec::new());
     // Log times never decrease, so a binary search of this list finds the ledger's newest batch at any time.
     let times: Vec<(u64, u64)> = log_times.iter().map(|(batch, time)| (time.unix_millis(), *batch)).collect();
@@ -176,14 +180,14 @@ mod tests {
     #[test]
     fn the_lag_of_a_batch_ends_with_the_first_attestation_that_covers_it() {
         let times = (1..=4).map(|batch| (batch, LogTime::from_unix_millis(batch * 100))).collect();
-        let [millis, batches] = attestation_lags(&[(2, 350), (4, 1_000)].into(), &times);
+        let [millis, batches] = attestation_lag_millis_and_batches(&[(2, 350), (4, 1_000)].into(), &times);
         // The four batches waited 250, 150, 700 and 600 ms. When the two attestations arrived, the ledger was at
         // batches 3 and 4.
         assert_eq!((millis.p50, millis.max), (250.0, 700.0));
         assert_eq!((batches.p50, batches.max), (1.0, 2.0));
         // The attestation up to batch 4 arrives before the attestation up to batch 2.
-        let [millis, batches] = attestation_lags(&[(2, 350), (4, 300)].into(), &times);
+        let [millis, batches] = attestation_lag_millis_and_batches(&[(2, 350), (4, 300)].into(), &times);
         assert_eq!((millis.p50, millis.max, batches.max), (0.0, 200.0, 2.0));
-        assert_eq!(attestation_lags(&BTreeMap::new(), &times), [LatencyPercentiles::default(); 2]);
+        assert_eq!(attestation_lag_millis_and_batches(&BTreeMap::new(), &times), [LatencyPercentiles::default(); 2]);
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use seams::saturating;
 use serde::Serialize;
 
-use crate::stages::MinuteBreakdown;
+use crate::stages::MinuteStageTimes;
 use crate::sustained::SustainedThroughput;
 
 /// Percentiles of a latency, in milliseconds unless stated otherwise.
@@ -203,7 +203,7 @@ pub struct Report {
     pub sustained: Option<SustainedThroughput>,
     /// For each minute, the time spent in each pipeline stage and the bottleneck.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub stages: Vec<MinuteBreakdown>,
+    pub stages: Vec<MinuteStageTimes>,
     /// Counts and latencies for each second of the run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub timeline: Vec<PerSecondMetrics>,

@@ -31,7 +31,7 @@ pub type StageTimesByProcess = BTreeMap<String, BTreeMap<String, StageTimes>>;
 
 /// The pipeline stage times for one minute of a run. The last period may be shorter.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct MinuteBreakdown {
+pub struct MinuteStageTimes {
     /// The length of the period, in seconds.
     pub seconds: f64,
     /// The number of transactions that committed in the period.
@@ -62,7 +62,7 @@ pub fn parse_stage_times(metrics: &str) -> Option<BTreeMap<String, StageTimes>> 
 /// Computes the stage times and the bottleneck of each minute from samples taken at minute boundaries. `cores` is the
 /// machine's CPU count.
 #[must_use]
-pub fn summarise_minutes(report: &Report, samples: &[StageTimesByProcess], cores: usize) -> Vec<MinuteBreakdown> {
+pub fn summarise_minutes(report: &Report, samples: &[StageTimesByProcess], cores: usize) -> Vec<MinuteStageTimes> {
     let local_cpu_at = |second: usize| -> f64 {
         let latest = report
             .processes
@@ -78,7 +78,7 @@ pub fn summarise_minutes(report: &Report, samples: &[StageTimesByProcess], cores
         let machine_load =
             (local_cpu_at(first_second + timeline.len()) - local_cpu_at(first_second)) / seconds / usize_to_f64(cores);
         let transactions = timeline.iter().map(|second| second.transactions).sum();
-        minutes.push(MinuteBreakdown {
+        minutes.push(MinuteStageTimes {
             seconds,
             transactions,
             bottleneck: describe_stall(timeline).unwrap_or_default()
@@ -135,11 +135,11 @@ fn describe_bottleneck(processes: &StageTimesByProcess, seconds: f64, machine_lo
     }
 }
 
-impl MinuteBreakdown {
+impl MinuteStageTimes {
     /// Returns the CPU time and wait time of each stage, in pipeline order. The times are in microseconds per
     /// transaction, averaged over the processes of `role`.
     #[must_use]
-    pub fn micros_per_transaction(&self, role: &str) -> Vec<(&'static str, [f64; 2])> {
+    pub fn cpu_and_wait_micros_per_transaction(&self, role: &str) -> Vec<(&'static str, [f64; 2])> {
         let role_processes: Vec<_> =
             self.processes.iter().filter(|(name, _)| name.starts_with(role)).map(|(_, it)| it).collect();
         let scale = 1e6 / usize_to_f64(role_processes.len()) / u64_to_f64(self.transactions.max(1));
@@ -199,7 +199,7 @@ mod tests {
                 "unknown: no node's HTTP address serves the stage metrics"
             ]
         );
-        assert_eq!(format!("{:.0?}", minutes[0].micros_per_transaction("node")[2].1), "[90, 0]");
+        assert_eq!(format!("{:.0?}", minutes[0].cpu_and_wait_micros_per_transaction("node")[2].1), "[90, 0]");
         assert!(describe_bottleneck(&minutes[0].processes, 60.0, 0.97).starts_with("this machine's CPUs (97 % busy)"));
     }
 }

@@ -47,7 +47,7 @@ pub struct LocalCluster {
     ports: ReservedPorts,
     /// The proxy that emulates a wide-area network between the cluster's sites. `None` if the cluster has only one
     /// site.
-    relay: Option<Relay>,
+    wan_relay: Option<Relay>,
     cpu_quotas: Vec<CpuQuota>,
 }
 
@@ -80,7 +80,7 @@ impl LocalCluster {
         options: &LocalClusterOptions,
         topology: &Topology,
     ) -> Result<Self, LocalClusterFault> {
-        if !topology.is_emulated() {
+        if !topology.emulates_latency_or_bandwidth() {
             return Self::start(options).await;
         }
         let mut nodes = vec!["--preferred-leaders=1".to_owned()];
@@ -114,7 +114,7 @@ impl LocalCluster {
         std::fs::create_dir_all(&directory).map_err(io_fault("creating the cluster's directory"))?;
         let binary = binaries::seriatim_binary_path().map_err(io_fault("finding the binary to start"))?;
         let mut cluster = Self::empty(directory, is_temporary, binary);
-        cluster.relay = relay;
+        cluster.wan_relay = relay;
         if options.uses_tls {
             cluster.certificates = Some(Certificates::create(&cluster.directory)?);
         }
@@ -123,7 +123,7 @@ impl LocalCluster {
             cluster.spawn_node(position)?;
         }
         for (position, validator) in cluster.validators.iter_mut().enumerate() {
-            spawn_at_site(&cluster.binary, validator, cluster.relay.as_ref(), position)?;
+            spawn_at_site(&cluster.binary, validator, cluster.wan_relay.as_ref(), position)?;
         }
         cluster.wait_until_ready(&keys).await?;
         if !cluster.provers.is_empty() {
@@ -150,14 +150,14 @@ impl LocalCluster {
             prover_keys: Vec::new(),
             certificates: None,
             ports: ReservedPorts::new(),
-            relay: None,
+            wan_relay: None,
             cpu_quotas: Vec::new(),
         }
     }
 
     fn spawn_node(&mut self, position: usize) -> Result<(), LocalClusterFault> {
         match self.nodes.get_mut(position) {
-            Some(node) => spawn_at_site(&self.binary, node, self.relay.as_ref(), position),
+            Some(node) => spawn_at_site(&self.binary, node, self.wan_relay.as_ref(), position),
             None => Ok(()),
         }
     }
@@ -170,7 +170,7 @@ impl LocalCluster {
 
     /// Returns the shell-quoted TLS flags for operator commands and for client commands, or `None` if the cluster does
     /// not use TLS.
-    pub fn tls_flags(&self) -> Option<(String, String)> {
+    pub fn operator_and_client_tls_flags(&self) -> Option<(String, String)> {
         let certificates = self.certificates.as_ref()?;
         let trust_only = Files { own: None, ..certificates.operator_certificate.files.clone() };
         Some((
@@ -300,7 +300,7 @@ impl LocalCluster {
             }
         }
         node.arguments.extend(["--advertise".to_owned(), node.address.clone()]);
-        spawn_at_site(&self.binary, node, self.relay.as_ref(), position)
+        spawn_at_site(&self.binary, node, self.wan_relay.as_ref(), position)
     }
 
     /// Kills the provers with SIGKILL, and starts them again with their data.

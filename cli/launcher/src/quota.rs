@@ -9,7 +9,7 @@ use crate::fault::LocalClusterFault;
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 /// The cgroup CPU period, in microseconds. A process that exhausts its quota pauses for the rest of the period, so the
 /// kernel's default of 100 ms would add up to 100 ms to every network hop.
-const PERIOD_MICROS: u32 = 20_000;
+const CPU_PERIOD_MICROS: u32 = 20_000;
 
 /// A cgroup that limits one process. Drop it after the process has exited, or the empty cgroup remains.
 #[derive(Debug)]
@@ -27,12 +27,12 @@ impl CpuQuota {
     }
 
     fn create(mount: &Path, pid: u32, percent: u16) -> io::Result<Self> {
-        let (name, micros) = (format!("seriatim-{pid}"), PERIOD_MICROS / 100 * u32::from(percent));
+        let (name, micros) = (format!("seriatim-{pid}"), CPU_PERIOD_MICROS / 100 * u32::from(percent));
         let (path, limits) = if mount.join("cgroup.controllers").exists() {
-            (mount.join(name), vec![("cpu.max", format!("{micros} {PERIOD_MICROS}"))])
+            (mount.join(name), vec![("cpu.max", format!("{micros} {CPU_PERIOD_MICROS}"))])
         } else {
             let limits =
-                vec![("cpu.cfs_period_us", PERIOD_MICROS.to_string()), ("cpu.cfs_quota_us", micros.to_string())];
+                vec![("cpu.cfs_period_us", CPU_PERIOD_MICROS.to_string()), ("cpu.cfs_quota_us", micros.to_string())];
             (mount.join("cpu").join(name), limits)
         };
         fs::create_dir(&path)?;

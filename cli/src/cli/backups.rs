@@ -79,7 +79,7 @@ AWS_REGION, AWS_ENDPOINT_URL, AWS_ALLOW_HTTP; AZURE_STORAGE_ACCOUNT_NAME, AZURE_
 GOOGLE_APPLICATION_CREDENTIALS. See docs/runbooks/backup-and-restore.md for the full procedure.")]
 pub(super) struct BackupsRunArguments {
     #[command(flatten)]
-    place: RepositoryArguments,
+    repository_arguments: RepositoryArguments,
     /// Interval between snapshots. A restore replays the batches that follow the snapshot
     #[arg(long, env = "SERIATIM_BACKUP_EVERY", value_name = "TIME", default_value = "6h", value_parser = parse_period)]
     every: Duration,
@@ -228,7 +228,7 @@ pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
             Box::pin(arguments.run())
                 .await
                 .map_err(simplify_archive_error)
-                .inspect_err(|fault| super::trust::print_fault(fault, arguments.place.json))?;
+                .inspect_err(|fault| super::trust::print_fault(fault, arguments.repository_arguments.json))?;
             Ok(ExitCode::SUCCESS)
         }
         BackupsCommand::Run(arguments) => {
@@ -254,7 +254,7 @@ pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
 /// even after an error or cancellation.
 async fn back_up(arguments: BackupsRunArguments, lease_slot: &OnceLock<WriterLease>) -> anyhow::Result<ExitCode> {
     let BackupsRunArguments {
-        place: repository_arguments,
+        repository_arguments,
         every,
         log_every,
         keep,
@@ -292,8 +292,12 @@ async fn back_up(arguments: BackupsRunArguments, lease_slot: &OnceLock<WriterLea
             != std::path::absolute(&repository_arguments.repository).ok()),
         "a repository cannot continue itself: back up into a new one, and name the old one with --continue-from"
     );
-    let plan =
-        BackupPlan { snapshot_interval: every, log_interval: log_every, retention: keep, log_retention: keep_log };
+    let plan = BackupPlan {
+        snapshot_interval: every,
+        log_backup_interval: log_every,
+        retention: keep,
+        log_retention: keep_log,
+    };
     let job = BackupJob::new(repository.clone(), nodes, Arc::new(SystemClock), plan);
     let mut acquired_lease = WriterLease::acquire(repository.clone()).await;
     // If the storage is too full to store the writer lease, free some space and retry. This is safe because `acquire`

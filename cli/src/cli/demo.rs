@@ -40,7 +40,7 @@ Examples:
 )]
 pub(crate) struct DemoArguments {
     #[command(subcommand)]
-    other: Option<DemoCommand>,
+    command: Option<DemoCommand>,
     /// How long to run settlements, in seconds
     #[arg(long, default_value_t = 20, value_parser = parsers::seconds_parser(4..=86_400))]
     seconds: u64,
@@ -76,7 +76,7 @@ enum DemoCommand {
 }
 
 pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
-    if let Some(DemoCommand::Day(arguments)) = &arguments.other {
+    if let Some(DemoCommand::Day(arguments)) = &arguments.command {
         return day::run(arguments).await;
     }
     let mut stop_signal = std::pin::pin!(super::signals::wait_for_stop_request(false));

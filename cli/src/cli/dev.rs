@@ -35,7 +35,7 @@ use super::{progress, random_run_id, view};
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long `seriatim dev` waits for a leader before it verifies the proofs at shutdown. The timeout allows for several
 /// elections.
-const MAJORITY_TIMEOUT: Duration = Duration::from_secs(20);
+const LEADER_ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Run a local cluster for development
@@ -266,7 +266,7 @@ async fn verify_proofs(cluster: &LocalCluster) -> anyhow::Result<()> {
 
     let mut report = Report::default();
     let client = cluster.client()?;
-    let read = tokio::time::timeout(MAJORITY_TIMEOUT, client.position(client::Consistency::Linearizable)).await;
+    let read = tokio::time::timeout(LEADER_ELECTION_TIMEOUT, client.position(client::Consistency::Linearizable)).await;
     read.context("the proofs were not verified, because no majority of the nodes responds")??;
     let start = starting_checkpoint(cluster, &client).await?;
     if let Some(start) = &start {
@@ -359,7 +359,7 @@ pub(super) fn print_verification_hint(cluster: &LocalCluster, file: &TrustFile, 
         "try: seriatim verify ledger --trust {path} --endpoint {}{}",
         cluster.endpoints().join(","),
         auditor
-            .or(cluster.tls_flags().map(|(_, trust_only)| trust_only))
+            .or(cluster.operator_and_client_tls_flags().map(|(_, trust_only)| trust_only))
             .map(|flags| format!(" {flags}"))
             .unwrap_or_default()
     );
@@ -367,7 +367,7 @@ pub(super) fn print_verification_hint(cluster: &LocalCluster, file: &TrustFile, 
 
 /// Prints the addresses of all processes.
 pub(crate) fn print_addresses(cluster: &LocalCluster) {
-    let tls = cluster.tls_flags();
+    let tls = cluster.operator_and_client_tls_flags();
     let scheme = if tls.is_some() { "https" } else { "http" };
     for ((grpc, http), node) in cluster.endpoints().iter().zip(cluster.http_endpoints()).zip(1..) {
         println!("node {node}       gRPC {grpc}   HTTP {scheme}://{http}");
@@ -417,7 +417,7 @@ fn addresses_json(
         "desk": desk.map(|desk| &desk.http_address),
         "desk_token_file": desk.map(|desk| &desk.token_file),
         "directory": cluster.directory(),
-        "tls_flags": cluster.tls_flags().map(|(operator, _)| operator),
+        "tls_flags": cluster.operator_and_client_tls_flags().map(|(operator, _)| operator),
     })
 }
 

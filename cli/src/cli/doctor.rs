@@ -139,7 +139,7 @@ async fn run_checks_with_offline_key(
         println!("{:#}", checklist.json());
     } else {
         println!("{}", checklist.text());
-        if let Some(reminder) = directory.and_then(DeploymentDirectory::offline_reminder) {
+        if let Some(reminder) = directory.and_then(DeploymentDirectory::offline_keys_reminder) {
             println!("\n{reminder}");
         }
     }

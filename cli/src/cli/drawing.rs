@@ -34,7 +34,7 @@ struct Coordinates {
 pub fn render_svg(name: &str, graph: &Graph) -> String {
     let mut components: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     for (position, node) in graph.nodes.iter().enumerate() {
-        components.entry(node.component_index).or_default().push(position);
+        components.entry(node.connected_component_index).or_default().push(position);
     }
     let isolated_count = components.values().filter(|members| members.len() == 1).count();
     let mut drawn_components: Vec<&Vec<usize>> = components.values().filter(|members| members.len() > 1).collect();
@@ -232,7 +232,7 @@ mod tests {
             rejection_name: [6, 7].contains(&index).then_some("InputSpent"),
             conflict_winner: [6, 7].contains(&index).then(|| transaction_id(1)),
             dependency_depth: level,
-            component_index: component,
+            connected_component_index: component,
         };
         let conflict =
             |(earlier, later, kind)| Conflict { earlier, later, kind, output: OutputId::from_bytes([1; 32]) };
@@ -256,7 +256,7 @@ mod tests {
             critical_path: vec![0, 1, 2, 5],
             parallelism_max: 6,
             dependency_level_count: 4,
-            component_count: 4,
+            connected_component_count: 4,
         }
     }
 
@@ -276,7 +276,7 @@ mod tests {
         let mut graph = contended_graph();
         for number in 0..2_000 {
             let node = graph.nodes[9].clone();
-            graph.nodes.push(GraphNode { component_index: 10 + number / 2, ..node });
+            graph.nodes.push(GraphNode { connected_component_index: 10 + number / 2, ..node });
         }
         let text = render_svg("Batch 1", &graph);
         assert!(

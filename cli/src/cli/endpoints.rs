@@ -22,7 +22,7 @@ use super::parsers;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command retries if no node can be reached: enough for a node to restart.
-const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
+const UNREACHABLE_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a command waits for nodes that are starting or forming their cluster.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a command waits silently before it prints why it is waiting.
@@ -235,7 +235,11 @@ impl Endpoints {
     /// # Errors
     /// If the TLS options or files are invalid.
     pub(crate) fn client_builder(&self) -> anyhow::Result<ClientBuilder> {
-        Ok(self.ledger.into_iter().fold(self.access()?.client(), ClientBuilder::ledger).contact(CONTACT_TIMEOUT))
+        Ok(self
+            .ledger
+            .into_iter()
+            .fold(self.access()?.client(), ClientBuilder::ledger)
+            .contact(UNREACHABLE_RETRY_TIMEOUT))
     }
 
     /// Sends a request to the ledger's nodes one after another, stopping at the first success or non-retryable error.
@@ -290,7 +294,7 @@ fn retry_time_limit(problems: &[Problem]) -> Duration {
     } else if problems.iter().any(is_starting) {
         STARTUP_TIMEOUT
     } else if problems.iter().all(is_down) {
-        CONTACT_TIMEOUT
+        UNREACHABLE_RETRY_TIMEOUT
     } else {
         Duration::ZERO
     }
@@ -393,7 +397,7 @@ mod tests {
     #[test]
     fn a_command_waits_only_for_nodes_that_may_be_starting() {
         for (kinds, expected) in [
-            ([Unreachable, Unreachable], CONTACT_TIMEOUT),
+            ([Unreachable, Unreachable], UNREACHABLE_RETRY_TIMEOUT),
             ([Starting, Unreachable], STARTUP_TIMEOUT),
             ([Timeout, Starting], Duration::ZERO),
             ([NoLeader, Unreachable], Duration::ZERO),

@@ -13,7 +13,7 @@ use ledger::{Party, Signature};
 
 /// The message that a governor signs to prove possession of a key. Its first 16 bytes differ from those of every
 /// message that the ledger accepts.
-const POSSESSION_MESSAGE: &[u8; 48] = b"seriatim possess: this governor holds the secret";
+const PROOF_OF_POSSESSION_MESSAGE: &[u8; 48] = b"seriatim possess: this governor holds the secret";
 const KEY_FORMAT_ADVICE: &str =
     "Use the whole output of `seriatim key --governor FILE`, not the name or the content of the file";
 
@@ -29,7 +29,7 @@ pub(super) struct GovernorKeys(pub(super) Vec<GovernorKey>);
 
 impl GovernorKey {
     pub(super) fn from_key(key: &Key) -> Self {
-        Self { party: key.party(), possession_proof: Some(key.signing_key().sign(POSSESSION_MESSAGE)) }
+        Self { party: key.party(), possession_proof: Some(key.signing_key().sign(PROOF_OF_POSSESSION_MESSAGE)) }
     }
 
     /// Returns the governor's public key, and prints a warning if it came without a proof of possession.
@@ -53,7 +53,8 @@ impl FromStr for GovernorKey {
         let party: Party = key.parse().map_err(|fault| format!("{fault}. {KEY_FORMAT_ADVICE}"))?;
         let verify = |digits| {
             let signature = hex::decode(digits).ok().and_then(|bytes| bytes.try_into().ok()).map(Signature::from_bytes);
-            let valid = signature.filter(|signature| PublicKey::from(party).verifies(POSSESSION_MESSAGE, signature));
+            let valid =
+                signature.filter(|signature| PublicKey::from(party).verifies(PROOF_OF_POSSESSION_MESSAGE, signature));
             valid.ok_or_else(|| format!("the signature after {key} is mistyped or incomplete. {KEY_FORMAT_ADVICE}"))
         };
         Ok(Self { party, possession_proof: proof.map(verify).transpose()? })

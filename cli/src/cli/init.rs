@@ -243,7 +243,7 @@ impl InitSummary {
             "directory": self.directory.path(""),
             "created": self.is_new,
             "issued_certificates": self.issued_certificates,
-            "take_offline": self.directory.offline_files(),
+            "take_offline": self.directory.key_files_to_move_offline(),
             "retention": self.retention_rows().into_iter().map(retention_row_json).collect::<Vec<_>>(),
             "warnings": self.warnings,
             "next": self.next_commands(),
@@ -267,7 +267,7 @@ impl InitSummary {
             text.push_str(&format!("\n\nIssued new TLS certificates for {}.", issued_certificates.join(", ")));
         }
         text.extend(warnings.iter().map(|warning| format!("\n\nWARNING: {warning}")));
-        text.extend(directory.offline_reminder().map(|reminder| format!("\n\n{reminder}")));
+        text.extend(directory.offline_keys_reminder().map(|reminder| format!("\n\n{reminder}")));
         let location = if deployment.platform == Platform::Compose { "deploy/compose" } else { "the repository root" };
         format!("{text}\n\nNext, in {location}:\n  {}", self.next_commands().join("\n  "))
     }

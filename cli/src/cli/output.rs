@@ -164,7 +164,7 @@ fn print_stages(report: &Report) {
     for (number, minute) in (1..).zip(&report.stages) {
         print_row(&format!("bottleneck, minute {number}"), minute.bottleneck.clone());
         for role in ["node", "prover"] {
-            let times = minute.micros_per_transaction(role);
+            let times = minute.cpu_and_wait_micros_per_transaction(role);
             let stages: Vec<String> = times.iter().map(|(stage, [cpu, _])| format!("{stage} {cpu:.1}")).collect();
             if !stages.is_empty() {
                 print_row(&format!("  CPU µs/tx, mean {role}"), stages.join(", "));

@@ -275,7 +275,7 @@ fn proved_statements(ProvedBatch { verdict, graph, scope, .. }: &ProvedBatch) ->
 fn component_sizes(graph: &Graph) -> BTreeMap<usize, usize> {
     let mut members: BTreeMap<usize, usize> = BTreeMap::new();
     for node in &graph.nodes {
-        *members.entry(node.component_index).or_default() += 1;
+        *members.entry(node.connected_component_index).or_default() += 1;
     }
     let mut sizes = BTreeMap::new();
     for size in members.into_values() {
@@ -303,7 +303,7 @@ fn to_json(proved_batch: &ProvedBatch) -> Value {
         "levels": graph.dependency_level_count,
         "width": graph.parallelism_max,
         "critical_path": graph.critical_path.iter().filter_map(sequence).collect::<Vec<_>>(),
-        "components": graph.component_count,
+        "components": graph.connected_component_count,
         "component_sizes": component_sizes(graph).iter().map(|(size, count)| json!({ "transactions": size, "count": count })).collect::<Vec<_>>(),
         "windows": statistics.windows,
         "patterns": patterns,
@@ -326,7 +326,7 @@ fn solver_result_json(result: &TimedQuery) -> Value {
     json!({
         "pattern": result.pattern_digest.to_string(),
         "transactions": result.transaction_count,
-        "audit": result.is_audit,
+        "audit": result.is_cache_audit,
         "proved": result.is_proved,
         "us": query_duration_micros(result),
     })
@@ -380,7 +380,7 @@ fn print(proved_batch: &ProvedBatch) {
     let ellipsis = if graph.critical_path.len() > PRINTED_TRANSACTIONS_MAX { " ▸ …" } else { "" };
     line("critical path", format!("{} long: {}{ellipsis}", graph.critical_path.len(), path.join(" ▸ ")));
     let sizes: Vec<String> = component_sizes(graph).iter().map(|(size, count)| format!("{count} of {size}")).collect();
-    line("components", format!("{} (transactions: {})", graph.component_count, sizes.join(", ")));
+    line("components", format!("{} (transactions: {})", graph.connected_component_count, sizes.join(", ")));
     line(
         "patterns",
         format!(

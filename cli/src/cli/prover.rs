@@ -67,7 +67,7 @@ fn build_attester_dependencies(
         dependencies.checkpoint_sources.push(Arc::new(peer.clone()));
     }
     if let Some(access) = archive {
-        dependencies.archive = Some(Arc::new(LazyArchive::new(access.clone())));
+        dependencies.log_archive = Some(Arc::new(LazyArchive::new(access.clone())));
     }
     Ok(dependencies)
 }

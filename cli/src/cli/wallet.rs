@@ -32,7 +32,7 @@ use serde_json::json;
 use super::endpoints::Endpoints;
 use super::explain;
 use arguments::{PartyFormat, WalletCommand};
-use interruption::WriteProgress;
+use interruption::SubmissionProgress;
 use keyring::{KeyFiles, Keyring};
 use policy::{PolicyCommand, UnknownChangeOutcome};
 use request::{RecordingSigner, RequestCommand, SigningRequest};
@@ -47,7 +47,7 @@ pub(super) use request::read_signed_change;
 const REQUEST_VALIDITY: Duration = Duration::from_secs(12 * 3_600);
 
 pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> {
-    let (as_json, progress) = (arguments.json, WriteProgress::default());
+    let (as_json, progress) = (arguments.json, SubmissionProgress::default());
     if arguments.submits_transaction() {
         progress.report_on_signal(as_json).context("installing the signal handlers")?;
     }
@@ -80,7 +80,7 @@ fn unwrap_account_fault(fault: anyhow::Error) -> anyhow::Error {
     }
 }
 
-async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow::Result<ExitCode> {
+async fn dispatch(arguments: WalletArguments, progress: SubmissionProgress) -> anyhow::Result<ExitCode> {
     arguments.check_prepare_flags()?;
     let WalletArguments {
         key,
@@ -130,7 +130,7 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
             address_book_file: book_file.clone(),
             is_json_output: json,
             request_file: prepare.clone(),
-            progress: progress.clone(),
+            submission_progress: progress.clone(),
             reference_reuse_warning: std::sync::OnceLock::new(),
             skips_prompts: yes,
             should_warn_of_minor_unit_amounts: !minor_units,

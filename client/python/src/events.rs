@@ -23,7 +23,7 @@ use crate::values::{AmountFields, Settlement, amount_fields, parse_cursor};
 /// waking threads negligible.
 const BUFFERED_EVENTS_MAX: usize = 256;
 /// How often the cursor of an idle stream is updated.
-const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+const IDLE_CURSOR_UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct Events(ProcessBound<PrefetchedStream>);
@@ -62,7 +62,7 @@ async fn read_ahead(mut events: settle::Events, buffer: watch::Sender<EventBuffe
         .await
         .is_ok()
     {
-        let next = timeout(IDLE_INTERVAL, AssertUnwindSafe(events.next()).catch_unwind()).await;
+        let next = timeout(IDLE_CURSOR_UPDATE_INTERVAL, AssertUnwindSafe(events.next()).catch_unwind()).await;
         let item = match next {
             Ok(Ok(Ok(None))) => break,
             Ok(Ok(result)) => result.map_err(Failure::from).transpose(),

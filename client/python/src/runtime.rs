@@ -17,10 +17,10 @@ use crate::failure::{BindingResult, Failure};
 /// interpreter per core.
 const WORKERS_MAX: usize = 4;
 /// How long a fork waits for each worker to finish its current poll.
-const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+const FORK_WORKER_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum time that worker threads stay paused for a fork. This prevents a deadlock if another library's fork
 /// handler waits for an SDK call.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
+const FORK_PAUSE_DURATION_MAX: Duration = Duration::from_secs(5);
 
 /// The process's runtime. This mutex is locked only while the GIL is held.
 static CURRENT_RUNTIME: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
@@ -63,9 +63,9 @@ pub(crate) fn before_fork() {
         state.worker_resume_senders.push(resume);
         state.runtime.spawn(async move {
             drop(arrive);
-            let _disconnected = resumed.recv_timeout(RESUME_TIMEOUT);
+            let _disconnected = resumed.recv_timeout(FORK_PAUSE_DURATION_MAX);
         });
-        let _disconnected = arrived.recv_timeout(PAUSE_TIMEOUT);
+        let _disconnected = arrived.recv_timeout(FORK_WORKER_WAIT_TIMEOUT);
     }
 }
 

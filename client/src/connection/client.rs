@@ -49,7 +49,7 @@ use crate::transaction::prepared::Prepared;
 
 use cluster::ClusterCache;
 pub use cross_check::{SecondOpinion, ServedBatch, Witnesses};
-use fastest::BackgroundSearch;
+use fastest::FasterEndpointSearch;
 pub(crate) use fastest::{FasterEndpoint, SEARCH_INTERVAL};
 use observed::ObservedHeads;
 use policies::PolicyCache;
@@ -96,7 +96,7 @@ struct ClientInner {
     /// A counter that selects the current endpoint. Its value modulo the number of endpoints is the endpoint's index.
     endpoint_cursor: AtomicUsize,
     prefers_leader: bool,
-    endpoint_search: Mutex<BackgroundSearch>,
+    faster_endpoint_search: Mutex<FasterEndpointSearch>,
     retry_policy: RetryPolicy,
     retry_budget: RetryBudget,
     call_timeout: Duration,
@@ -340,7 +340,7 @@ impl ClientBuilder {
             endpoint_cursor: AtomicUsize::new(start),
             retry_budget: RetryBudget::new(&self.retry_policy),
             prefers_leader: self.prefers_leader,
-            endpoint_search: Mutex::default(),
+            faster_endpoint_search: Mutex::default(),
             retry_policy: self.retry_policy,
             call_timeout: self.call_timeout,
             transaction_validity: self.transaction_validity,
@@ -416,7 +416,7 @@ impl Client {
             primary_endpoint_count: 1,
             endpoint_cursor: AtomicUsize::new(0),
             prefers_leader: false,
-            endpoint_search: Mutex::default(),
+            faster_endpoint_search: Mutex::default(),
             retry_policy: parent.retry_policy,
             retry_budget: RetryBudget::new(&parent.retry_policy),
             call_timeout: clamp_wait(deadline),
@@ -636,7 +636,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_reports_a_false_time_does_not_stop_a_client() {
-        let local = LocalLedger::new("liar");
+        let local = LocalLedger::new("faulty");
         let client = local.client();
         let rejection = Rejection::Expired { log_time: LogTime::from_unix_millis(u64::MAX) };
         client.observe_log_time(&Outcome::Rejected { rejection, record: None });

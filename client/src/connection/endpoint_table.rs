@@ -58,7 +58,7 @@ struct EndpointTableState {
     ledger_in_use: Option<Addressee>,
     endpoints: Vec<EndpointState>,
     /// The number of failovers from unresponsive nodes since any node last responded to a call.
-    failover_count: u32,
+    failovers_since_last_response: u32,
 }
 
 #[derive(Debug, Default)]
@@ -109,7 +109,7 @@ impl EndpointTable {
             nodes,
             expected_ledger,
             silence_timeout,
-            state: Mutex::new(EndpointTableState { ledger_in_use: None, endpoints, failover_count: 0 }),
+            state: Mutex::new(EndpointTableState { ledger_in_use: None, endpoints, failovers_since_last_response: 0 }),
         }
     }
 
@@ -170,7 +170,7 @@ impl EndpointTable {
     /// Records that a node has responded to a call or sent a stream message.
     pub(crate) fn record_response(&self, endpoint: usize) {
         let mut state = self.state.lock();
-        state.failover_count = 0;
+        state.failovers_since_last_response = 0;
         state.endpoints[endpoint].mark_responsive();
     }
 

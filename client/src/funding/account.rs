@@ -17,11 +17,11 @@ use crate::connection::client::{Client, IdempotencyKeys};
 use crate::connection::rebuild::REBUILDS_MAX;
 use crate::connection::signer::Signer;
 use crate::funding::legs::{
-    allocations_fitting_one_refund, allocations_to_settle, replace_allocations, required_funds, unfunded_legs,
+    allocations_fitting_one_refund, allocations_to_settle, replace_spent_allocations, required_funds, unfunded_legs,
 };
 use crate::funding::wallet::{Claim, Wallet, WalletOptions};
 use crate::transaction::build_fault::BuildFault;
-use crate::transaction::builder::{TransactionBuilder, chain_atomically};
+use crate::transaction::builder::{TransactionBuilder, build_chained_atomic_group};
 use crate::transaction::faults::AccountFault;
 use crate::transaction::key::Key;
 use crate::transaction::outcome::{Outcome, Unresolved, spent_input};
@@ -208,7 +208,10 @@ impl Account {
                 }
                 let mut payment = transaction.clone();
                 payment.spend_all(inputs).transfer(party, party, asset, quantity);
-                chain_atomically(self.prepare_with_reference(&mut payment)?, transaction.redeem(asset, party, quantity))
+                build_chained_atomic_group(
+                    self.prepare_with_reference(&mut payment)?,
+                    transaction.redeem(asset, party, quantity),
+                )
             },
         )
         .await
@@ -332,7 +335,7 @@ impl Account {
                 .await?;
             self.remove_consumed_allocations(&selected_allocations, &outcome);
             let Some(rejection) = outcome.rejection().filter(|_| replacements > 0) else { return Ok(outcome) };
-            if !replace_allocations(&self.client, terms, &mut selected_allocations, rejection).await {
+            if !replace_spent_allocations(&self.client, terms, &mut selected_allocations, rejection).await {
                 return Ok(outcome);
             }
             replacements -= 1;

@@ -48,7 +48,7 @@ fn latest_allocation_per_leg(allocations: &[LiveOutput]) -> Vec<LiveOutput> {
 
 /// If `rejection` shows that a `chosen` allocation is spent or unknown, replaces `chosen` with the ledger's current
 /// allocations for the same legs. Returns whether they were replaced.
-pub(crate) async fn replace_allocations(
+pub(crate) async fn replace_spent_allocations(
     client: &Client,
     terms: &Terms,
     chosen: &mut Vec<LiveOutput>,

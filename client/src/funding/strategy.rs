@@ -262,7 +262,7 @@ pub(crate) async fn open_with_refresh_mode(
     let merge_down_to = |keep: usize| {
         Some(MergePolicy {
             free_position_count_threshold: keep.saturating_add(SURPLUS_POSITIONS_MAX),
-            unmerged_position_count: keep,
+            positions_to_leave_unmerged: keep,
         })
     };
     let serial = EngineOptions {
@@ -311,7 +311,7 @@ pub(crate) async fn open_with_refresh_mode(
         ),
         StrategyConfig::Bookkeeping { batch, linger, net_at } => {
             let netting_policy =
-                Some(MergePolicy { free_position_count_threshold: *net_at, unmerged_position_count: 0 });
+                Some(MergePolicy { free_position_count_threshold: *net_at, positions_to_leave_unmerged: 0 });
             (
                 InputSelector::NegativePositionUnderGrant,
                 EngineOptions { merge_policy: netting_policy, ..concurrent(*batch, *linger) },

@@ -13,7 +13,7 @@ use proto::convert::Balances;
 use seams::sync::Mutex;
 
 use super::connection::TIMEOUT_MAX;
-use super::lookups::SharedLookups;
+use super::lookups::CoalescedLookups;
 use super::reference_queue::ReferenceQueues;
 use super::signing::SignerWithTimeout;
 use super::swaps::OpenSwaps;
@@ -51,9 +51,9 @@ pub(super) struct AccountState {
     pub(super) opened_at: LogTime,
     /// The number of upcoming writes that check the ledger for their reference before submitting. The counter is raised
     /// after a duplicate write, because more duplicates are then likely.
-    pub(super) remaining_duplicate_checks: AtomicU32,
-    pub(super) reference_lookups: SharedLookups<(Party, SettlementReference), ReferenceStatus>,
-    pub(super) balance_lookups: SharedLookups<Option<AssetType>, Balances>,
+    pub(super) writes_left_to_check_for_duplicates: AtomicU32,
+    pub(super) reference_lookups: CoalescedLookups<(Party, SettlementReference), ReferenceStatus>,
+    pub(super) balance_lookups: CoalescedLookups<Option<AssetType>, Balances>,
 }
 
 impl Account {
@@ -137,7 +137,7 @@ impl Account {
             reference_queues,
             swaps,
             opened_at,
-            remaining_duplicate_checks: expected_repeats,
+            writes_left_to_check_for_duplicates: expected_repeats,
             reference_lookups,
             balance_lookups,
         };

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::account::AccountState;
-use super::lookups::SharedLookups;
+use super::lookups::CoalescedLookups;
 use super::settlement::to_system_time;
 use super::{Account, Asset, Error, ErrorKind};
 use crate::funding::strategy::StrategyConfig;
@@ -48,7 +48,7 @@ pub(super) struct Connection {
     /// A cache of assets. An asset is cached only once its issuer has set its name and decimals, which then never
     /// change.
     asset_cache: Mutex<BTreeMap<AssetType, Asset>>,
-    asset_lookups: SharedLookups<AssetType, Asset>,
+    asset_lookups: CoalescedLookups<AssetType, Asset>,
     accounts: Mutex<Vec<Weak<AccountState>>>,
     restore_check: Mutex<RestoreCheck>,
     pub(super) is_closed: watch::Sender<bool>,
@@ -192,7 +192,7 @@ impl LedgerBuilder {
             funding_strategy: strategy,
             timeout,
             asset_cache: Mutex::default(),
-            asset_lookups: SharedLookups::default(),
+            asset_lookups: CoalescedLookups::default(),
             accounts: Mutex::default(),
             restore_check: Mutex::default(),
             is_closed: watch::Sender::new(false),
@@ -392,11 +392,11 @@ impl Ledger {
         F: Future<Output = Result<T, Error>>,
     {
         self.ensure_open()?;
-        self.retry(time_limit, attempt).await
+        self.retry_read(time_limit, attempt).await
     }
 
     /// Repeats a read after transient failures, within a time limit.
-    pub(super) async fn retry<T, F>(&self, time_limit: Duration, attempt: impl Fn() -> F) -> Result<T, Error>
+    pub(super) async fn retry_read<T, F>(&self, time_limit: Duration, attempt: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -423,7 +423,7 @@ impl Ledger {
     }
 
     pub(super) async fn find_assets(&self, mut ids: BTreeSet<AssetType>) -> Result<BTreeMap<AssetType, Asset>, Error> {
-        let mut assets = self.take_cached_assets(&mut ids);
+        let mut assets = self.resolve_ids_from_asset_cache(&mut ids);
         if !ids.is_empty() {
             let ledger = self.clone();
             let found = self.0.asset_lookups.get_all(ids.clone(), move |ids| ledger.read_assets(ids)).await?;
@@ -434,7 +434,7 @@ impl Ledger {
 
     async fn read_assets(self, ids: Vec<AssetType>) -> Result<Vec<Asset>, Error> {
         let mut ids = BTreeSet::from_iter(ids);
-        let mut assets = self.take_cached_assets(&mut ids);
+        let mut assets = self.resolve_ids_from_asset_cache(&mut ids);
         let mut descriptions = holdings::descriptions(self.client(), ids.clone()).await?;
         for id in ids {
             self.cache_asset(assets.entry(id).or_insert(Asset::new(id, descriptions.remove(&id))));
@@ -442,7 +442,7 @@ impl Ledger {
         Ok(assets.into_values().collect())
     }
 
-    fn take_cached_assets(&self, ids: &mut BTreeSet<AssetType>) -> BTreeMap<AssetType, Asset> {
+    fn resolve_ids_from_asset_cache(&self, ids: &mut BTreeSet<AssetType>) -> BTreeMap<AssetType, Asset> {
         let find_in_cache = |id: &AssetType| Some((*id, self.0.asset_cache.lock().get(id)?.clone()));
         let assets: BTreeMap<_, _> = ids.iter().filter_map(find_in_cache).collect();
         ids.retain(|id| !assets.contains_key(id));

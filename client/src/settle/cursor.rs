@@ -19,15 +19,15 @@ use crate::connection::continuity::has_log_prefix;
 /// The text prefix of a cursor without a party. It is followed by the hexadecimal Borsh encoding of a
 /// [`CursorPosition`] and a truncated BLAKE3 checksum.
 const PREFIX_WITHOUT_PARTY: &str = "cursor1-";
-/// The text prefix of a cursor whose encoding has a [`PartyPrefix`] after the position.
+/// The text prefix of a cursor whose encoding has a [`PartyIdPrefix`] after the position.
 const PREFIX_WITH_PARTY: &str = "cursor2-";
 const CHECKSUM_BYTES: usize = 4;
 
 /// The first 12 bytes of a party id, used to order the accounts that share an event. A longer prefix would not fit in a
 /// 256-character cursor.
-type PartyPrefix = [u8; 12];
+type PartyIdPrefix = [u8; 12];
 /// The sort key of a cursor or event within one ledger history: batch, event and party.
-pub(super) type SortKey = (u64, (Sequence, u16), PartyPrefix);
+pub(super) type SortKey = (u64, (Sequence, u16), PartyIdPrefix);
 
 /// A position in the log. Store it as text of at most 256 characters, and parse it after a restart. It identifies the ledger's
 /// history, so resuming from it fails if the ledger has been restored from a backup.
@@ -54,7 +54,7 @@ pub(super) struct CursorPosition {
     /// The last party that received `last_event_position`. It is set only if other accounts in the stream have yet to
     /// receive the same event.
     #[borsh(skip)]
-    last_event_recipient: Option<PartyPrefix>,
+    last_event_recipient: Option<PartyIdPrefix>,
 }
 
 impl Cursor {

@@ -280,7 +280,8 @@ async fn next_page(feed: &mut ChangeFeed) -> Result<Option<EventPage>, Error> {
             .collect();
         Ok((ledger.find_assets(ids).await?, batches))
     };
-    let (assets, batches) = ledger.retry(feed.timeout, describe).await.inspect_err(|_| feed.rewind(previous_cursor))?;
+    let (assets, batches) =
+        ledger.retry_read(feed.timeout, describe).await.inspect_err(|_| feed.rewind(previous_cursor))?;
     let mut page = EventPage::new();
     for batch in &batches {
         let end = feed.cursor_after(&batch.head);

@@ -43,9 +43,9 @@ impl ChangeFeed {
         if self.subscription.is_none() {
             // Check that the cursors belong to the ledger's current history, because cursors of different histories
             // cannot be compared.
-            ledger.retry(limit, || ledger.check_cursor(&until)).await?;
+            ledger.retry_read(limit, || ledger.check_cursor(&until)).await?;
             if let (Some(cursor), true) = (&self.cursor, is_complete) {
-                ledger.retry(limit, || ledger.check_cursor(cursor)).await?;
+                ledger.retry_read(limit, || ledger.check_cursor(cursor)).await?;
                 if cursor.sort_key() > until.sort_key() {
                     return Err(Error::invalid_argument(
                         "the stream's end precedes its start: check the order of the cursors",
@@ -80,7 +80,7 @@ impl ChangeFeed {
             let (ledger, parties, after) = (&self.ledger, &self.parties, self.cursor.as_ref());
             let mut stream = match self.subscription.take() {
                 Some(stream) => stream,
-                None => ledger.retry(self.timeout, || subscribe(ledger, parties, after)).await?,
+                None => ledger.retry_read(self.timeout, || subscribe(ledger, parties, after)).await?,
             };
             let mut batches = Vec::new();
             let received_batches = stream.next().await.unwrap_or_default();

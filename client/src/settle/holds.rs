@@ -103,7 +103,7 @@ impl WriteOperation for CaptureHoldOperation {
             transaction
                 .settle(&terms, &funds)
                 .reference(self.receiver, reference)
-                .issue_for_leg(&hold_marker_leg(self.receiver));
+                .issue_supply_for_leg(&hold_marker_leg(self.receiver));
         });
         Ok(Settlement {
             terms: Some(terms.id()),

@@ -12,13 +12,13 @@ use tokio::sync::Semaphore;
 use super::Error;
 
 /// The maximum number of concurrent reads of one kind. Further calls wait, and share the next read.
-const IN_FLIGHT_MAX: usize = 4;
+const IN_FLIGHT_READS_MAX: usize = 4;
 
 type UnsentRead<K, V> = (BTreeSet<K>, SharedResults<K, V>);
 type SharedResults<K, V> = Shared<BoxFuture<'static, Result<Arc<BTreeMap<K, V>>, Error>>>;
 
 #[derive(Debug)]
-pub(super) struct SharedLookups<K, V>(Arc<LookupQueue<K, V>>);
+pub(super) struct CoalescedLookups<K, V>(Arc<LookupQueue<K, V>>);
 
 #[derive(Debug)]
 struct LookupQueue<K, V> {
@@ -26,16 +26,16 @@ struct LookupQueue<K, V> {
     unsent_read: Mutex<Option<UnsentRead<K, V>>>,
 }
 
-impl<K, V> Default for SharedLookups<K, V> {
+impl<K, V> Default for CoalescedLookups<K, V> {
     fn default() -> Self {
         Self(Arc::new(LookupQueue {
-            in_flight_permits: Semaphore::new(IN_FLIGHT_MAX),
+            in_flight_permits: Semaphore::new(IN_FLIGHT_READS_MAX),
             unsent_read: Mutex::default(),
         }))
     }
 }
 
-impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> SharedLookups<K, V> {
+impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> CoalescedLookups<K, V> {
     /// Looks up `key` as part of a shared read. `read` must return one value for each key that it is given, in the same
     /// order.
     pub(super) async fn get<F>(&self, key: K, read: impl FnOnce(Vec<K>) -> F + Send + 'static) -> Result<V, Error>

@@ -36,7 +36,9 @@ impl Account {
         // Make the first attempt without spawning a task, which would cost as much CPU time as funding the payment. The
         // strategy completes the attempt even if the caller stops polling, so a task is needed only after a failure.
         if !call.needs_duplicate_check().map_err(add_reference)? && !slot.0.must_wait() {
-            let pending = call.enqueue(payment.to_request(), Some(Box::new(slot))).map_err(add_reference)?;
+            let pending = call
+                .enqueue_with_funding_strategy(payment.to_request(), Some(Box::new(slot)))
+                .map_err(add_reference)?;
             match self.wait_for_background_work(pending, call.deadline).await.map_err(add_reference)? {
                 Ok(settled) => return Ok(payment.to_settlement(&call, settled.into())),
                 Err(fault) => {
@@ -199,7 +201,10 @@ impl WriteOperation for AtomicPaymentsOperation {
     async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
         let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain());
         let request = Request::Settle(Proposal { terms: terms.clone(), allocations: Vec::new() });
-        let settled = call.enqueue(request, None)?.await.map_err(|fault| self.payment_error(&terms, fault))?;
+        let settled = call
+            .enqueue_with_funding_strategy(request, None)?
+            .await
+            .map_err(|fault| self.payment_error(&terms, fault))?;
         Ok(Settlement {
             terms: Some(terms.id()),
             ..call.build_settlement(settled.into(), Transfer::from_legs(&self.legs, &self.assets_by_type))

@@ -145,11 +145,11 @@ impl Account {
         // Check for swap failure and expiry before the lookup. In the opposite order, a settlement that commits in
         // between would be reported as failed.
         let failure = self.state.swaps.lock().find_failure(forms.plain());
-        let elapsed_not_after = self.deadline_if_passed().await?;
+        let elapsed_not_after = self.not_after_if_passed().await?;
         match (self.find_settlement(forms).await?, elapsed_not_after, failure) {
-            (None, Some(time), _) => Err(self.deadline_passed_error(time).await),
+            (None, Some(time), _) => Err(self.not_after_passed_error(time).await),
             (None, None, Some(failure)) => Err(failure),
-            (Some(other), ..) if self.state.swaps.lock().conflicts_with(forms.plain(), &other) => {
+            (Some(other), ..) if self.state.swaps.lock().has_reference_conflict(forms.plain(), &other) => {
                 Err(Error::reference_conflict(other))
             }
             (found, ..) => Ok(found.filter(|found| found.state != State::Proposed)),
@@ -172,7 +172,7 @@ impl Account {
         }
         let Some((terms, expires_at)) = found.terms.zip(found.expires_at) else { return Ok(Some(found)) };
         let has_expired = self.ledger().has_log_time_reached(expires_at).await?;
-        let mut current = self.client().query_terms(&terms, Consistency::Linearizable).await?;
+        let mut current = self.client().fetch_proposals_for_terms(&terms, Consistency::Linearizable).await?;
         current.proposals.retain_mut(|proposal| {
             retain_proposer_allocations(proposal, &first);
             !proposal.allocations.is_empty()
@@ -244,7 +244,7 @@ impl Account {
                 let terms = proposal.terms.id();
                 // Skip terms that have already settled. The node still lists them as a proposal if a leg was funded
                 // twice.
-                if client.query_terms(&terms, consistency).await?.settled_by.is_some() {
+                if client.fetch_proposals_for_terms(&terms, consistency).await?.settled_by.is_some() {
                     return Ok(None);
                 }
                 let found = match client.referenced_proposal(&terms, consistency).await? {

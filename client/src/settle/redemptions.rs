@@ -9,7 +9,7 @@ use super::reads::fetch_body;
 use super::write::{WriteCallContext, WriteOperation};
 use super::{Account, Amount, Asset, Error, Kind, Settlement, Transfer};
 use crate::connection::idempotency::matches_kind_and_legs;
-use crate::transaction::builder::chain_atomically;
+use crate::transaction::builder::build_chained_atomic_group;
 
 impl Account {
     /// Destroys units of an asset that this party issues, taking them from its own balance. To redeem a holder's funds,
@@ -64,7 +64,7 @@ impl WriteOperation for RedemptionOperation {
         reservation.add_to(payment.transfer(issuer, issuer, asset, quantity).reference(issuer, call.reference()?));
         let group = payment
             .into_prepared()
-            .and_then(|payment| chain_atomically(payment, redemption.redeem(asset, issuer, quantity)))
+            .and_then(|payment| build_chained_atomic_group(payment, redemption.redeem(asset, issuer, quantity)))
             .map_err(Error::from_unsettled)?;
         let payment = group[0].body().clone();
         let outcome = call.submit(group).await?;

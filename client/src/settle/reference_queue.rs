@@ -23,9 +23,9 @@ pub(super) struct ReferenceQueues(Arc<Mutex<QueueState>>);
 struct QueueState {
     /// The queue of waiting writes for each reference hash. An entry exists only while a write with that reference is
     /// in flight.
-    queues_by_reference: HashMap<u64, WaitingWrites, FixedState>,
-    recent_references: HashSet<u64, FixedState>,
-    older_references: HashSet<u64, FixedState>,
+    queues_by_reference_hash: HashMap<u64, WaitingWrites, FixedState>,
+    recent_reference_hashes: HashSet<u64, FixedState>,
+    older_reference_hashes: HashSet<u64, FixedState>,
 }
 
 type WaitingWrites = VecDeque<oneshot::Sender<()>>;
@@ -42,7 +42,11 @@ pub(super) struct QueueSlot {
 impl ReferenceQueues {
     pub(super) fn join(&self, reference: &SettlementReference) -> QueueSlot {
         let reference_hash = FixedState::default().hash_one(reference);
-        let QueueState { queues_by_reference: queues, recent_references, older_references } = &mut *self.0.lock();
+        let QueueState {
+            queues_by_reference_hash: queues,
+            recent_reference_hashes: recent_references,
+            older_reference_hashes: older_references,
+        } = &mut *self.0.lock();
         if recent_references.len() >= RETAINED_REFERENCES_MIN {
             std::mem::swap(recent_references, older_references);
             recent_references.clear();
@@ -84,7 +88,7 @@ impl QueueSlot {
 
 impl Drop for QueueSlot {
     fn drop(&mut self) {
-        let queues = &mut self.reference_queues.0.lock().queues_by_reference;
+        let queues = &mut self.reference_queues.0.lock().queues_by_reference_hash;
         // hold the lock, so that the start signal cannot arrive between this check and dropping the receiver
         if self.start_signal.take().is_some_and(|mut start_signal| start_signal.try_recv().is_err()) {
             return;
@@ -115,6 +119,6 @@ mod tests {
         }
         assert_eq!(last.wait().now_or_never(), Some(()));
         drop((last, other));
-        assert!(reference_queues.0.lock().queues_by_reference.is_empty());
+        assert!(reference_queues.0.lock().queues_by_reference_hash.is_empty());
     }
 }

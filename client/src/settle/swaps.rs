@@ -50,7 +50,7 @@ struct CountersignedSwap {
 impl OpenSwaps {
     /// Returns whether `reference` was already used by a different settlement, `found`, when this account countersigned
     /// its swap.
-    pub(super) fn conflicts_with(&self, reference: &SettlementReference, found: &Settlement) -> bool {
+    pub(super) fn has_reference_conflict(&self, reference: &SettlementReference, found: &Settlement) -> bool {
         let is_other = |signed: &CountersignedSwap| {
             found.terms != Some(signed.offer.terms().id()) && found.time < Some(signed.signed_at)
         };

@@ -30,7 +30,7 @@ use crate::{Outcome, Prepared, RebuildCounter, ReferenceForms, TransactionBuilde
 
 /// The maximum time between a call and its `not_after` deadline: 30 days. This gives an earliest possible commit time,
 /// from which the client determines whether the call's reference may have been pruned.
-const TIME_TO_DEADLINE_MS_MAX: u64 = 30 * 86_400_000;
+const TIME_TO_NOT_AFTER_MS_MAX: u64 = 30 * 86_400_000;
 
 /// The number of subsequent writes that look up their reference before submitting, after a duplicate write is detected.
 /// Duplicate writes tend to arrive in bursts.
@@ -118,16 +118,16 @@ impl Account {
     }
 
     /// Returns the account's `not_after` deadline if the ledger's clock has reached it, and `None` otherwise.
-    pub(super) async fn deadline_if_passed(&self) -> Result<Option<LogTime>, Error> {
+    pub(super) async fn not_after_if_passed(&self) -> Result<Option<LogTime>, Error> {
         let Some(time) = self.not_after else { return Ok(None) };
         Ok(self.ledger().has_log_time_reached(time).await?.then_some(time))
     }
 
     /// Returns the error for a write that is still not on the ledger after its `not_after` time.
     #[compiled_once]
-    pub(super) async fn deadline_passed_error(&self, not_after: LogTime) -> Error {
+    pub(super) async fn not_after_passed_error(&self, not_after: LogTime) -> Error {
         match self.client().forgotten_references(Consistency::Linearizable).await.map(|status| status.forgotten) {
-            Ok(Some(pruned)) if pruned.until.plus_millis(TIME_TO_DEADLINE_MS_MAX) >= not_after => {
+            Ok(Some(pruned)) if pruned.until.plus_millis(TIME_TO_NOT_AFTER_MS_MAX) >= not_after => {
                 let message = format!(
                     "`not_after` has passed, and the ledger has pruned the references used until {}. An earlier call may \
                      have committed: check your records",
@@ -157,10 +157,10 @@ impl WriteCallContext {
     /// Returns whether the call must check the ledger for a duplicate before its first attempt.
     pub(super) fn needs_duplicate_check(&self) -> Result<bool, Error> {
         let limit = self.account.not_after.map(|not_after| (not_after, self.account.client().now()));
-        if limit.is_some_and(|(not_after, now)| not_after > now.plus_millis(TIME_TO_DEADLINE_MS_MAX)) {
+        if limit.is_some_and(|(not_after, now)| not_after > now.plus_millis(TIME_TO_NOT_AFTER_MS_MAX)) {
             return Err(Error::invalid_argument("`not_after` is more than 30 days ahead: choose an earlier time"));
         }
-        let expects_repeat = self.account.state.remaining_duplicate_checks.load(Ordering::Relaxed) > 0;
+        let expects_repeat = self.account.state.writes_left_to_check_for_duplicates.load(Ordering::Relaxed) > 0;
         Ok(expects_repeat
             || !self.reference_forms.earlier().is_empty()
             || limit.is_some_and(|(not_after, now)| now >= not_after))
@@ -231,14 +231,14 @@ impl WriteCallContext {
     async fn look_up_existing_result<W: WriteOperation>(&self, write: &W) -> Result<Option<W::Output>, Error> {
         let account = &self.account;
         let read = || async {
-            let elapsed_not_after = account.deadline_if_passed().await?;
+            let elapsed_not_after = account.not_after_if_passed().await?;
             match (write.find_existing_result(self).await?, elapsed_not_after) {
-                (None, Some(time)) => Err(account.deadline_passed_error(time).await),
+                (None, Some(time)) => Err(account.not_after_passed_error(time).await),
                 (found, _) => Ok(found),
             }
         };
         let remaining = self.deadline.saturating_duration_since(Instant::now());
-        account.ledger().retry(remaining, read).await.map_err(Error::map_unavailable_to_outcome_unknown)
+        account.ledger().retry_read(remaining, read).await.map_err(Error::map_unavailable_to_outcome_unknown)
     }
 
     /// Returns the call's normalised reference, or an error if the reference cannot be used for a new settlement.
@@ -254,8 +254,11 @@ impl WriteCallContext {
         let update = |remaining: u32| {
             if status.found.is_some() { Some(REFERENCE_LOOKUPS_AFTER_DUPLICATE) } else { remaining.checked_sub(1) }
         };
-        let _unchanged =
-            self.account.state.remaining_duplicate_checks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
+        let _unchanged = self.account.state.writes_left_to_check_for_duplicates.fetch_update(
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+            update,
+        );
         Ok(status)
     }
 
@@ -287,10 +290,13 @@ impl WriteCallContext {
 
     /// Funds and submits a request that pays `asset`, using the account's contention strategy.
     pub(super) async fn fund_and_submit(&self, request: Request, asset: &Asset) -> Result<CommittedTransaction, Error> {
-        self.enqueue(request, None)?.await.map(CommittedTransaction::from).map_err(|fault| asset.payment_error(fault))
+        self.enqueue_with_funding_strategy(request, None)?
+            .await
+            .map(CommittedTransaction::from)
+            .map_err(|fault| asset.payment_error(fault))
     }
 
-    pub(super) fn enqueue(
+    pub(super) fn enqueue_with_funding_strategy(
         &self,
         request: Request,
         guard: Option<RequestLifetimeGuard>,

@@ -76,7 +76,7 @@ macro_rules! define_interceptor {
 
             /// Handles [`LedgerApi::submit_batches`].
             fn submit_batches(&self) -> ResponseFuture<BatchStream> {
-                required(self, "submit_batches", <dyn LedgerApi>::submit_batches)
+                call_required_method(self, "submit_batches", <dyn LedgerApi>::submit_batches)
             }
 
             $($(
@@ -104,7 +104,7 @@ macro_rules! define_interceptor {
 }
 
 define_interceptor! {
-    required {
+    call_required_method {
         submit(SubmitRequest) -> wire::SubmitResponse;
         get_transaction(GetTransactionRequest) -> wire::TransactionStatus;
         get_receipt(GetReceiptRequest) -> wire::GetReceiptResponse;
@@ -114,7 +114,7 @@ define_interceptor! {
         watch_updates(WatchUpdatesRequest) -> UpdateStream;
         get_cluster(GetClusterRequest) -> wire::ClusterInfo;
     }
-    optional {
+    call_optional_method {
         list_proposals(ListProposalsRequest) -> wire::ListProposalsResponse;
         watch_events(WatchEventsRequest) -> EventStream;
         watch_changes(WatchEventsRequest) -> ChangeStream;
@@ -144,7 +144,7 @@ define_interceptor! {
     }
 }
 
-fn required<T: Send + 'static>(
+fn call_required_method<T: Send + 'static>(
     interceptor: &impl Interceptor,
     method: &'static str,
     call: impl NodeCall<T>,
@@ -152,7 +152,7 @@ fn required<T: Send + 'static>(
     interceptor.intercept(method, call)
 }
 
-fn optional<I: Interceptor, T: Send + 'static>(
+fn call_optional_method<I: Interceptor, T: Send + 'static>(
     interceptor: &I,
     method: &'static str,
     call: impl NodeCall<T>,

@@ -345,7 +345,8 @@ impl LedgerApi for LocalNode {
             let transaction = convert::identifier("transaction", &request.transaction)?;
             let state = inner.state();
             let record_and_batch = state.outcome_record(&transaction);
-            let body = state.body(&transaction).filter(|_| request.with_body && record_and_batch.is_some());
+            let body =
+                state.encoded_transaction(&transaction).filter(|_| request.with_body && record_and_batch.is_some());
             Ok((&TransactionStatus {
                 sequenced: record_and_batch,
                 body,
@@ -388,7 +389,7 @@ impl LedgerApi for LocalNode {
             let state = inner.state();
             let (old_size, new_size) = (request.old_size, request.new_size);
             if (1..state.provable_log_size_min.get()).contains(&old_size) {
-                return Err(Problem::position_unavailable(state.earliest_batch()));
+                return Err(Problem::position_unavailable(state.first_retained_batch()));
             }
             let invalid_size_error = || Problem::bad_request("new_size", "beyond the log, or before old_size");
             let proof = state.consistency_proof(old_size, new_size).ok_or_else(invalid_size_error)?;
@@ -415,7 +416,7 @@ impl LedgerApi for LocalNode {
             };
             let limit = page_size(request.limit, OUTPUTS_PER_PAGE_MAX);
             let state = inner.state();
-            let (outputs, has_more) = state.holdings(&owner, after, limit);
+            let (outputs, has_more) = state.holdings_page(&owner, after, limit);
             let last_output = outputs.last().filter(|_| has_more);
             let next = last_output.map(|output| Bytes::copy_from_slice(output.id.as_bytes()));
             Ok((&Holdings { outputs, head: state.head(), next }).into())
@@ -437,12 +438,12 @@ impl LedgerApi for LocalNode {
                     bytes => Some(convert::identifier("after", bytes)?),
                 };
                 let limit = page_size(request.limit, PROPOSALS_PER_PAGE_MAX);
-                state.proposals(after, limit, |terms| terms.names(&party))
+                state.open_proposals_page(after, limit, |terms| terms.names(&party))
             } else {
                 let terms_id: TermsId = convert::identifier("terms", &request.terms)?;
                 settled_by = state.settling_transactions_by_terms.get(&terms_id).copied();
                 refund = state.refunds_by_terms.get(&terms_id).copied();
-                state.proposals(None, 1, |terms| terms.id() == terms_id)
+                state.open_proposals_page(None, 1, |terms| terms.id() == terms_id)
             };
             let next = proposals.last().filter(|_| has_more).map(|last| last.terms.id());
             Ok((&Proposals { proposals, head: state.head(), next, settled_by, refund }).into())
@@ -483,7 +484,7 @@ impl LedgerApi for LocalNode {
             let (owner, state) = (convert::identifier("owner", &request.owner)?, inner.state());
             let asset = request.asset.as_ref().map(|asset| convert::asset(Some(asset))).transpose()?;
             let assets = sum_outputs(
-                &state.holdings(&owner, None, usize::MAX).0,
+                &state.holdings_page(&owner, None, usize::MAX).0,
                 asset,
                 LogTime::from_unix_millis(request.now_ms),
             );
@@ -589,7 +590,7 @@ impl LedgerApi for LocalNode {
             Ok(wire::GetPoliciesResponse {
                 states: parties.iter().map(encoded).collect(),
                 head: canonical_bytes(&state.head()).into(),
-                recovery_clock_ms: state.policies.clock.elapsed_ms,
+                recovery_clock_ms: state.policies.recovery_clock.elapsed_ms,
             })
         })
     }
@@ -695,12 +696,12 @@ fn watch_batches<T: Send + 'static>(
     let parties = convert::parties("parties", parties)?;
     let state = node.inner.state();
     let next = if from_batch == 0 { state.head().batch.saturating_add(1) } else { from_batch };
-    if next < state.earliest_batch() {
-        return Err(Problem::position_unavailable(state.earliest_batch()));
+    if next < state.first_retained_batch() {
+        return Err(Problem::position_unavailable(state.first_retained_batch()));
     }
     if next > state.head().batch.saturating_add(1) {
         let message = format!("the ledger ends before batch {next}: it was restored, or is a different ledger");
-        return Err(Problem { message, ..Problem::position_unavailable(state.earliest_batch()) });
+        return Err(Problem { message, ..Problem::position_unavailable(state.first_retained_batch()) });
     }
     drop(state);
     let batches = stream::unfold((next, node.inner.applied_batch.subscribe()), |(next, mut applied)| async move {
@@ -710,8 +711,8 @@ fn watch_batches<T: Send + 'static>(
     let inner = Arc::clone(&node.inner);
     let messages = batches.filter_map(move |(batch, is_newest)| {
         let state = inner.state();
-        if batch < state.earliest_batch() {
-            return ready(Some(Err(Problem::position_unavailable(state.earliest_batch()))));
+        if batch < state.first_retained_batch() {
+            return ready(Some(Err(Problem::position_unavailable(state.first_retained_batch()))));
         }
         ready(render(&state, &parties, batch, is_newest).map(Ok))
     });

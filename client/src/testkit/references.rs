@@ -49,7 +49,7 @@ impl LocalLedgerState {
     }
 
     fn find_open_proposal(&self, terms: TermsId) -> Option<Proposal> {
-        self.proposals(None, 1, |proposed| proposed.id() == terms).0.pop()
+        self.open_proposals_page(None, 1, |proposed| proposed.id() == terms).0.pop()
     }
 
     fn find_retained_event(

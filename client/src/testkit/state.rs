@@ -138,7 +138,7 @@ impl LocalLedgerState {
         Some((record.clone(), *batch))
     }
 
-    pub(super) fn body(&self, transaction: &TransactionId) -> Option<Bytes> {
+    pub(super) fn encoded_transaction(&self, transaction: &TransactionId) -> Option<Bytes> {
         self.encoded_transactions_by_id.get(transaction).cloned()
     }
 
@@ -160,7 +160,12 @@ impl LocalLedgerState {
     }
 
     /// Returns a page of the owner's outputs with ids above `after`, in ascending order, and whether more pages follow.
-    pub(super) fn holdings(&self, owner: &Party, after: Option<OutputId>, limit: usize) -> (Vec<LiveOutput>, bool) {
+    pub(super) fn holdings_page(
+        &self,
+        owner: &Party,
+        after: Option<OutputId>,
+        limit: usize,
+    ) -> (Vec<LiveOutput>, bool) {
         let is_on_page = |output: &&LiveOutput| after.is_none_or(|after| output.id > after);
         let mut owned_outputs =
             self.unspent_outputs.values().filter(|output| output.contract.holder() == *owner).filter(is_on_page);
@@ -170,7 +175,7 @@ impl LocalLedgerState {
 
     /// Returns a page of the matching open proposals with terms ids above `after`, in ascending order, and whether more
     /// pages follow.
-    pub(super) fn proposals(
+    pub(super) fn open_proposals_page(
         &self,
         after: Option<TermsId>,
         limit: usize,
@@ -239,7 +244,7 @@ impl LocalLedgerState {
             .retain(|_, refund| self.position_and_batch_by_transaction.contains_key(&refund.transaction));
     }
 
-    pub(super) fn earliest_batch(&self) -> u64 {
+    pub(super) fn first_retained_batch(&self) -> u64 {
         self.first_retained_batch
     }
 

@@ -29,7 +29,7 @@ use file::LoadedAddressBookFile;
 #[derive(Debug, Clone, Default)]
 pub struct AddressBook {
     /// Each name and its party, keyed by the normalised, case-folded name.
-    parties_by_normalised_name: BTreeMap<String, (String, Party)>,
+    entries_by_comparison_key: BTreeMap<String, (String, Party)>,
     /// The display name of each party, which is the first name that it was given.
     display_names: BTreeMap<Party, String>,
     default_issuers_by_symbol: BTreeMap<Symbol, Party>,
@@ -38,8 +38,8 @@ pub struct AddressBook {
 
 impl PartialEq for AddressBook {
     fn eq(&self, other: &Self) -> bool {
-        (&self.parties_by_normalised_name, &self.display_names, &self.default_issuers_by_symbol)
-            == (&other.parties_by_normalised_name, &other.display_names, &other.default_issuers_by_symbol)
+        (&self.entries_by_comparison_key, &self.display_names, &self.default_issuers_by_symbol)
+            == (&other.entries_by_comparison_key, &other.display_names, &other.default_issuers_by_symbol)
     }
 }
 
@@ -164,7 +164,7 @@ impl AddressBook {
     }
 
     fn insert(&mut self, name: String, party: Party) -> Result<(), NameFault> {
-        let (name, known) = self.parties_by_normalised_name.entry(name::comparison_key(&name)).or_insert((name, party));
+        let (name, known) = self.entries_by_comparison_key.entry(name::comparison_key(&name)).or_insert((name, party));
         if *known != party {
             return Err(NameFault::Taken(name.clone(), known.address()));
         }
@@ -177,9 +177,9 @@ impl AddressBook {
     pub fn entry(&self, name: &str) -> Option<(&str, Party)> {
         let key = Self::name_key(name).ok()?;
         let found = self
-            .parties_by_normalised_name
+            .entries_by_comparison_key
             .get(&key)
-            .or_else(|| self.parties_by_normalised_name.get(&name::equivalent_head_office_bic(&key)?));
+            .or_else(|| self.entries_by_comparison_key.get(&name::equivalent_head_office_bic(&key)?));
         found.map(|(name, party)| (name.as_str(), *party))
     }
 
@@ -219,7 +219,7 @@ impl AddressBook {
     fn unknown_name_fault(&self, name: String) -> NameFault {
         let key = name::comparison_key(&name);
         let similar = self
-            .parties_by_normalised_name
+            .entries_by_comparison_key
             .iter()
             .find(|(known, _)| name::simplify_for_fuzzy_match(known).eq(name::simplify_for_fuzzy_match(&key)));
         let Some((known_key, (known, _))) = similar else { return NameFault::Unknown(name) };
@@ -271,7 +271,7 @@ impl AddressBook {
 
     /// All names with their parties, in alphabetical order.
     pub fn parties(&self) -> impl Iterator<Item = (&str, Party)> {
-        self.parties_by_normalised_name.values().map(|(name, party)| (name.as_str(), *party))
+        self.entries_by_comparison_key.values().map(|(name, party)| (name.as_str(), *party))
     }
 
     /// All registered assets, whose symbols can be used without an issuer.

@@ -131,7 +131,7 @@ impl TransactionBuilder {
     }
 
     /// Issues the new supply that funds a leg whose payer is the asset's issuer.
-    pub(crate) fn issue_for_leg(&mut self, leg: &Leg) -> &mut Self {
+    pub(crate) fn issue_supply_for_leg(&mut self, leg: &Leg) -> &mut Self {
         self.change_supply(leg.asset, Some(leg.quantity)).adjust_balance(leg.payer, leg.asset, Some(leg.quantity))
     }
 
@@ -381,7 +381,10 @@ impl TransactionBuilder {
 }
 
 /// Builds an atomic group of two transactions, in which `second` spends the first output of `first`.
-pub(crate) fn chain_atomically(first: Prepared, second: &mut TransactionBuilder) -> Result<Vec<Prepared>, BuildFault> {
+pub(crate) fn build_chained_atomic_group(
+    first: Prepared,
+    second: &mut TransactionBuilder,
+) -> Result<Vec<Prepared>, BuildFault> {
     second.spend_all(first.outputs().first());
     group(vec![first, second.prepare()?], &second.context().limits)
 }

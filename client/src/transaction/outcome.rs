@@ -14,7 +14,7 @@ use crate::transaction::prepared::{SIGNATURE_PLACEHOLDER, SignedTransaction};
 /// The field name that an error response reports if a transaction's validity period is too long.
 pub(crate) const VALID_UNTIL_FIELD: &str = "valid_until";
 /// The resource type in the error for a transaction whose signatures do not satisfy a signing policy.
-const AUTHORIZATION_RESOURCE: &str = "authorization";
+const AUTHORIZATION_RESOURCE_KIND: &str = "authorization";
 
 /// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Outcome {
     /// Creates the unknown outcome of a transaction whose signatures do not satisfy a signing policy, but that can
     /// still be signed again.
     pub(crate) fn unauthorised(token: Unresolved, message: String) -> Self {
-        let resource = Some((AUTHORIZATION_RESOURCE.to_owned(), token.transaction().to_string()));
+        let resource = Some((AUTHORIZATION_RESOURCE_KIND.to_owned(), token.transaction().to_string()));
         Self::Unknown { token, problem: Problem { resource, ..Problem::new(ProblemKind::OutcomeUnknown, message) } }
     }
 
@@ -85,7 +85,7 @@ impl Outcome {
                 )
             }
             Self::Unknown { problem, .. } => {
-                problem.resource.as_ref().is_some_and(|(kind, _)| kind == AUTHORIZATION_RESOURCE)
+                problem.resource.as_ref().is_some_and(|(kind, _)| kind == AUTHORIZATION_RESOURCE_KIND)
             }
             Self::Committed { .. } | Self::Rejected { .. } | Self::Refused { .. } => false,
         }

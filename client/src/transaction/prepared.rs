@@ -29,7 +29,7 @@ pub(crate) const SIGNATURE_PLACEHOLDER: Authorization =
     Authorization::FoundingKey(Signature::from_bytes([0; SIGNATURE_BYTES]));
 /// The size of the extra header in transaction format 2: the format tag, and the length prefix of the authorization
 /// list.
-const EXTENSION_HEADER_BYTES: usize = 5;
+const FORMAT_2_EXTRA_HEADER_BYTES: usize = 5;
 
 /// A transaction that passes stateless validation except for its signatures, which are still being collected.
 #[derive(Debug, Clone)]
@@ -271,7 +271,7 @@ impl Prepared {
         self.size_bytes = self.unsigned_bytes.len();
         if self.uses_policies() {
             let extra: usize = self.authorizations().map(|it| canonical_bytes(it).len() - SIGNATURE_BYTES).sum();
-            self.size_bytes += EXTENSION_HEADER_BYTES + extra;
+            self.size_bytes += FORMAT_2_EXTRA_HEADER_BYTES + extra;
         }
         self
     }

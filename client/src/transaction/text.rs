@@ -110,7 +110,7 @@ pub(crate) fn find_disallowed_character(text: &str) -> Option<String> {
     };
     let found = text.chars().find_map(|character| Some((character, refusal_reason(character)?)));
     let imitation =
-        || Some((letters::find_latin_imitation(&plain_text(text))?, "which only looks like a Latin letter or a digit"));
+        || Some((letters::find_latin_lookalike(&plain_text(text))?, "which only looks like a Latin letter or a digit"));
     found.or_else(imitation).map(|(character, reason)| format!("{}, {reason}", format_code_point(character)))
 }
 

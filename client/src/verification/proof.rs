@@ -179,7 +179,7 @@ impl TransactionProof {
         if !(statement.before.next..statement.after.next).contains(&self.receipt.record.sequence) {
             return Err("it covers different transactions".to_owned());
         }
-        let [(old_size, old_root), (new_size, new_root)] = ordered_log_roots(attestation, &self.receipt);
+        let [(old_size, old_root), (new_size, new_root)] = log_roots_sorted_by_size(attestation, &self.receipt);
         verify_consistency(old_size.get(), &old_root, new_size.get(), &new_root, consistency)
             .map_err(|fault| format!("its log does not match the receipt's log: {fault}"))
     }
@@ -232,7 +232,7 @@ pub(crate) fn validate_transaction(
 }
 
 /// Returns the size and Merkle root of the attested log and of the receipt's log, shorter log first.
-fn ordered_log_roots(attestation: &Attestation, receipt: &Receipt) -> [(Sequence, Hash); 2] {
+fn log_roots_sorted_by_size(attestation: &Attestation, receipt: &Receipt) -> [(Sequence, Hash); 2] {
     let (attested, head) = (&attestation.findings.statement.after, &receipt.head.head);
     let mut logs = [(attested.next, attested.log_root), (head.size, head.log_root)];
     logs.sort_by_key(|(size, _)| *size);
@@ -278,7 +278,7 @@ impl Client {
         };
         let mut attestations = Vec::new();
         for attestation in found.into_iter().map(|numbered| numbered.attestation) {
-            let [(old_size, _), (new_size, _)] = ordered_log_roots(&attestation, &receipt);
+            let [(old_size, _), (new_size, _)] = log_roots_sorted_by_size(&attestation, &receipt);
             attestations.push((attestation, self.consistency(old_size, new_size).await?.hashes));
         }
         self.remove_superseded_attestations(TransactionProof { transaction: bytes.to_vec(), receipt, attestations })

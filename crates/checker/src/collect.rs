@@ -96,7 +96,7 @@ impl BatchClaims {
             let decoded_transaction = decoded_transaction.ok_or(TestimonyFault::Member(outcome_record.sequence))?;
             let record = outcome_record.clone();
             let (created_at, chosen) =
-                take_consumed_output_details(&record, &decoded_transaction, &mut creators, &mut commands)?;
+                take_creation_positions_and_inputs(&record, &decoded_transaction, &mut creators, &mut commands)?;
             transactions.push(TransactionClaims {
                 record,
                 transaction: decoded_transaction,
@@ -121,7 +121,7 @@ impl BatchClaims {
 /// Returns the log positions at which a committed transaction's inputs were created and, for a command, the inputs
 /// themselves.
 #[expect(clippy::type_complexity, reason = "two fields of `TransactionClaims`")]
-fn take_consumed_output_details<'a>(
+fn take_creation_positions_and_inputs<'a>(
     record: &OutcomeRecord,
     received: &ReceivedTransaction,
     creators: &mut impl Iterator<Item = &'a Sequence>,
@@ -191,7 +191,7 @@ pub(crate) fn collect_chunks_with_limit(
         atomic_groups: groups,
         configuration_change: change,
         state: replay.state(),
-        ledger_identity: replay.identity(),
+        cluster_and_raft_group: replay.identity(),
         statuses_by_output: IdMap::default(),
         frontier: *replay.frontier(),
         merkle_log: replay.log().clone(),
@@ -244,7 +244,7 @@ struct ChunkBuilder<'a> {
     atomic_groups: Vec<Vec<TransactionId>>,
     configuration_change: Option<ConfigurationChange>,
     state: &'a ReplayState,
-    ledger_identity: (ledger::ClusterId, u16),
+    cluster_and_raft_group: (ledger::ClusterId, u16),
     /// The status of each output that earlier chunks of this batch touched, according to the outcomes that the node
     /// reported.
     statuses_by_output: IdMap<OutputId, Fate>,
@@ -294,8 +294,8 @@ impl ChunkBuilder<'_> {
         let entries: Vec<Entry> = transactions.into_iter().map(entry).collect();
         self.advance_frontier(&entries, &touched_outputs, log_time, ends_batch.then_some(head));
         Chunk {
-            cluster: self.ledger_identity.0,
-            group: self.ledger_identity.1,
+            cluster: self.cluster_and_raft_group.0,
+            group: self.cluster_and_raft_group.1,
             batch: head.batch,
             log_time,
             before,

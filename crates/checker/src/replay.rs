@@ -61,12 +61,12 @@ struct BatchInProgress {
     /// The batch's first log position.
     first_log_position: Sequence,
     /// The latest expiry time (`valid_until`) of the batch's transactions so far.
-    latest_expiry: LogTime,
+    latest_transaction_expiry: LogTime,
 }
 
 impl BatchInProgress {
     const fn starting_at(first_position: Sequence) -> Self {
-        Self { first_log_position: first_position, latest_expiry: LogTime::ZERO }
+        Self { first_log_position: first_position, latest_transaction_expiry: LogTime::ZERO }
     }
 }
 
@@ -186,7 +186,7 @@ impl Replay {
         self.state.archive.as_ref()?.first_fault_message.get().map(String::as_str)
     }
 
-    fn check_archive(&self) -> Result<(), Finding> {
+    fn ensure_no_archive_fault(&self) -> Result<(), Finding> {
         self.archive_fault().map_or(Ok(()), |fault| Err(Finding::Inconclusive(fault.to_owned())))
     }
 
@@ -275,7 +275,7 @@ impl Replay {
     /// # Errors
     /// Returns the first part of the evidence that is wrong or cannot be checked. The replay is left unchanged.
     pub fn accept(&mut self, chunk: &Chunk) -> Result<Accepted, Finding> {
-        self.check_and_apply_chunk(chunk, None).or_else(|finding| self.check_archive().and(Err(finding)))
+        self.check_and_apply_chunk(chunk, None).or_else(|finding| self.ensure_no_archive_fault().and(Err(finding)))
     }
 
     /// Checks and applies a chunk that this process built. Equivalent to [`Self::accept`], but faster, because the
@@ -285,7 +285,7 @@ impl Replay {
     /// Fails for the same reasons as [`Self::accept`].
     pub fn accept_collected(&mut self, collected: &Collected) -> Result<Accepted, Finding> {
         self.check_and_apply_chunk(collected.chunk(), Some(collected))
-            .or_else(|finding| self.check_archive().and(Err(finding)))
+            .or_else(|finding| self.ensure_no_archive_fault().and(Err(finding)))
     }
 
     fn check_and_apply_chunk(&mut self, chunk: &Chunk, collected: Option<&Collected>) -> Result<Accepted, Finding> {
@@ -314,7 +314,7 @@ impl Replay {
             let transactions = chunk.entries.iter().map(|entry| (entry.sequence, &entry.received));
             signatures::verify_transaction_signatures(transactions).map_err(Finding::Refuted)?;
         }
-        self.check_archive()?;
+        self.ensure_no_archive_fault()?;
         self.apply_checked_chunk(chunk, &located_outputs, &settled, (log, after));
         Ok(Accepted { after, conditional: self.state.history_coverage() == HistoryCoverage::AssumedFromEvidence })
     }
@@ -332,10 +332,12 @@ impl Replay {
         }
         self.state.apply_chunk(chunk, located, settled);
         let valid_until = chunk.entries.iter().map(|entry| entry.received.transaction().body.valid_until);
-        self.current_batch.latest_expiry = valid_until.fold(self.current_batch.latest_expiry, LogTime::max);
+        self.current_batch.latest_transaction_expiry =
+            valid_until.fold(self.current_batch.latest_transaction_expiry, LogTime::max);
         if after.batch != self.frontier.batch {
             self.state.record_root(after.next, after.log_root, after.batch);
-            let BatchInProgress { first_log_position: first_position, latest_expiry: expired_by } = self.current_batch;
+            let BatchInProgress { first_log_position: first_position, latest_transaction_expiry: expired_by } =
+                self.current_batch;
             let protocol = self.state.protocol();
             self.history_retention.update_retention_after_batch(
                 protocol,

@@ -34,7 +34,7 @@ struct BatchBoundary {
     /// The log time of the first batch after the boundary.
     log_time: LogTime,
     /// The latest expiry time of all transactions before the boundary.
-    latest_expiry: LogTime,
+    latest_transaction_expiry: LogTime,
 }
 
 /// The extent of the history that the ledger retains, as derived by a replay.
@@ -54,7 +54,7 @@ struct RetentionWindow {
     start_boundary: Option<BatchBoundary>,
     /// The batch boundaries to which the start of the window can later advance, oldest first.
     pruning_boundaries: Vec<BatchBoundary>,
-    latest_expiry: LogTime,
+    latest_transaction_expiry: LogTime,
 }
 
 /// Tracks how long references (notes) and settled terms are retained. From protocol 7, their retention is separate from
@@ -88,7 +88,7 @@ impl ReplayedHistory {
     /// transaction must not be sequenced.
     #[must_use]
     pub fn may_have_forgotten(&self, valid_until: LogTime) -> bool {
-        self.history_window.start_boundary.is_some_and(|boundary| valid_until <= boundary.latest_expiry)
+        self.history_window.start_boundary.is_some_and(|boundary| valid_until <= boundary.latest_transaction_expiry)
     }
 
     /// Returns the limits for sequencing transactions. No transaction may be valid for longer than the history
@@ -206,9 +206,9 @@ impl RetentionWindow {
             next_batch: batch,
             next_log_position: next_position,
             log_time,
-            latest_expiry: self.latest_expiry,
+            latest_transaction_expiry: self.latest_transaction_expiry,
         };
-        self.latest_expiry = self.latest_expiry.max(latest_expiry);
+        self.latest_transaction_expiry = self.latest_transaction_expiry.max(latest_expiry);
         match self.retention_ms {
             None => self.pruning_boundaries.clear(),
             Some(retention_ms) => self.prune(protocol, current, retention_ms),
@@ -224,7 +224,7 @@ impl RetentionWindow {
         }
         let is_prunable = |boundary: &&BatchBoundary| {
             boundary.log_time.plus_millis(retention_ms) <= current.log_time
-                && boundary.latest_expiry <= current.log_time
+                && boundary.latest_transaction_expiry <= current.log_time
         };
         let mut prunable_count = self.pruning_boundaries.iter().take_while(is_prunable).count();
         if protocol >= Protocol::LEAPS_PRUNE_NOTHING && prunable_count > 0 {

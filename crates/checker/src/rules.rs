@@ -141,7 +141,7 @@ fn validate_movements(movements: &Movements, signers: &[Party], notes: &[Note], 
         return Ok(());
     }
     terms_by_id.check_legs_funded(movements, &has_signed)?;
-    check_amounts_due(movements, notes, &terms_by_id, &has_signed)
+    check_non_signers_paid_in_full(movements, notes, &terms_by_id, &has_signed)
 }
 
 fn check_no_duplicates(movements: &Movements) -> RuleResult {
@@ -328,7 +328,7 @@ impl<'a> TermsById<'a> {
 
 /// Checks that every party that has not signed is paid in full. Its new positions must cover the legs that it receives,
 /// its refunded allocations, and any payments to it that have a reference.
-fn check_amounts_due(
+fn check_non_signers_paid_in_full(
     movements: &Movements,
     notes: &[Note],
     terms_by_id: &TermsById<'_>,
@@ -435,7 +435,7 @@ pub fn check_negative_positions(movements: &Movements) -> RuleResult {
 /// Returns the ids of the terms that a transaction proposes or settles. Each id maps to `true` if the terms are
 /// settled, and to `false` if they are proposed. The caller must check that none of these terms has settled before.
 #[must_use]
-pub fn settle_flags_by_terms(intent: &Intent) -> BTreeMap<TermsId, bool> {
+pub fn proposed_or_settled_terms(intent: &Intent) -> BTreeMap<TermsId, bool> {
     match intent {
         Intent::Movements(movements) => {
             let open = movements.terms.iter().filter(|entry| entry.action != TermsAction::Reject);

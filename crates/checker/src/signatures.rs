@@ -20,7 +20,7 @@ use crate::replay::Replay;
 use crate::verdict::{Counterexample, Finding, Invariant};
 
 /// The maximum number of signatures in one batch verification. Larger batches save almost no time and use more memory.
-const SIGNATURES_PER_VERIFICATION_MAX: usize = 4_096;
+const BATCH_VERIFICATION_SIGNATURES_MAX: usize = 4_096;
 
 /// A decoded batch with the result of verifying its signatures, so that a replay need not verify them again. No
 /// stateful validation has been run.
@@ -90,7 +90,7 @@ impl PrecheckedBatch {
 
     /// Returns the archive keys that replaying this batch will probably look up, so that they can be prefetched.
     #[must_use]
-    pub fn archive_keys(&self) -> Vec<FactKey> {
+    pub fn archive_keys_to_prefetch(&self) -> Vec<FactKey> {
         let mut keys = Vec::new();
         for (_, received) in sequenced_transactions(&self.batch_claims) {
             let body = &received.transaction().body;
@@ -156,7 +156,7 @@ pub(crate) fn are_all_signatures_valid<'a>(transactions: impl IntoIterator<Item 
             return false;
         }
         for_each_signature(received, |_, claim| pending.push(claim));
-        if pending.len() >= SIGNATURES_PER_VERIFICATION_MAX && !UnverifiedSignature::all_valid(pending.drain(..)) {
+        if pending.len() >= BATCH_VERIFICATION_SIGNATURES_MAX && !UnverifiedSignature::all_valid(pending.drain(..)) {
             return false;
         }
     }

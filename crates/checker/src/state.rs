@@ -503,7 +503,7 @@ impl ReplayState {
     pub(crate) fn look_up_output(&self, origin: &Origin, contract: &Contract) -> (OutputId, Fate) {
         let creator = self.creating_transaction(origin).copied();
         let slot = creator.and_then(|creator| Self::output_index(&creator, origin.index));
-        self.resolve_output(creator, slot.and_then(|slot| self.outputs.get(slot)), origin, contract)
+        self.output_id_and_fate(creator, slot.and_then(|slot| self.outputs.get(slot)), origin, contract)
     }
 
     /// Returns the id and state of each output. This is a faster, batched form of [`Self::look_up_output`], whose tight
@@ -520,10 +520,12 @@ impl ReplayState {
         };
         let rows: Vec<Option<&OutputRow>> = creators.iter().zip(&outputs).map(row).collect();
         let found = creators.into_iter().zip(rows).zip(outputs);
-        found.map(|((creator, row), (origin, contract))| self.resolve_output(creator, row, origin, contract)).collect()
+        found
+            .map(|((creator, row), (origin, contract))| self.output_id_and_fate(creator, row, origin, contract))
+            .collect()
     }
 
-    fn resolve_output(
+    fn output_id_and_fate(
         &self,
         creator: Option<TransactionRow>,
         row: Option<&OutputRow>,

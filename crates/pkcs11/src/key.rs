@@ -119,7 +119,7 @@ impl TokenSigningKey {
 
     /// Returns the error from the key's last use or health check, if any. Also starts the next health check, so call
     /// this method regularly, inside a Tokio runtime. A health check logs in only to retry after a failed signature.
-    pub fn poll_fault(&self) -> Option<Fault> {
+    pub fn poll_health_fault(&self) -> Option<Fault> {
         let mut health = self.0.health.lock();
         if health.next_check_at.is_none_or(|due| due <= Instant::now()) {
             health.next_check_at = Some(Instant::now() + self.0.uri.timeout + HEALTH_CHECK_INTERVAL);

@@ -26,10 +26,10 @@ pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// several tokens.
 const DUPLICATE_TOKEN_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum interval between two resets of the vendor's library.
-const RESET_INTERVAL: Duration = Duration::from_secs(1);
+const LIBRARY_RESET_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between library resets while other tokens are reachable. It is longer because a reset forces
 /// those tokens to log in again.
-const RESET_INTERVAL_WHILE_IN_USE: Duration = Duration::from_secs(60);
+const LIBRARY_RESET_INTERVAL_WHILE_IN_USE: Duration = Duration::from_secs(60);
 
 /// The loaded modules, by process id and path. The key includes the process id because a forked child must not use or
 /// close its parent's sessions.
@@ -49,7 +49,7 @@ pub(crate) struct Module {
     /// Prevents the library from being finalised during a call. Calls take the read lock, and finalisation takes the
     /// write lock.
     finalization_lock: RwLock<()>,
-    last_reset_at: Mutex<Option<Instant>>,
+    last_library_reset_at: Mutex<Option<Instant>>,
     slot_states_by_id: Mutex<BTreeMap<u64, Arc<SlotState>>>,
     /// The idle sessions, by token URI.
     pub(crate) idle_sessions_by_token: Mutex<BTreeMap<Uri, Vec<PooledSession>>>,
@@ -100,7 +100,7 @@ impl Module {
     }
 
     /// Returns a guard that prevents a reset of the library until it is dropped.
-    pub(crate) fn prevent_reset(&self) -> RwLockReadGuard<'_, ()> {
+    pub(crate) fn prevent_library_reset(&self) -> RwLockReadGuard<'_, ()> {
         self.finalization_lock.read()
     }
 
@@ -119,12 +119,12 @@ impl Module {
     /// Resets the library by finalising it, because many modules reconnect or detect tokens only during initialisation.
     /// Returns whether the library was reset. Skips the reset while a call is in flight, so that a hung token cannot
     /// block other tokens.
-    pub(crate) fn try_reset(&self) -> bool {
+    pub(crate) fn try_reset_library(&self) -> bool {
         let Some(_exclusive) = self.finalization_lock.try_write() else { return false };
-        let mut last_reset_at = self.last_reset_at.lock();
+        let mut last_reset_at = self.last_library_reset_at.lock();
         let is_due = match self.reachable_tokens.lock().is_empty() {
-            true => last_reset_at.is_none_or(|last_reset_at| last_reset_at.elapsed() >= RESET_INTERVAL),
-            false => last_reset_at.get_or_insert_with(Instant::now).elapsed() >= RESET_INTERVAL_WHILE_IN_USE,
+            true => last_reset_at.is_none_or(|last_reset_at| last_reset_at.elapsed() >= LIBRARY_RESET_INTERVAL),
+            false => last_reset_at.get_or_insert_with(Instant::now).elapsed() >= LIBRARY_RESET_INTERVAL_WHILE_IN_USE,
         };
         if !is_due || !(self.is_inherited_from_parent || self.was_initialised_by_this_crate.load(Ordering::Relaxed)) {
             return false;
@@ -134,7 +134,7 @@ impl Module {
     }
 
     fn close(&self) {
-        let reset_guard = self.prevent_reset();
+        let reset_guard = self.prevent_library_reset();
         self.close_idle_sessions();
         drop(reset_guard);
         // Poll for the write lock, because a waiting writer would block calls to healthy tokens.
@@ -190,7 +190,7 @@ impl Module {
         for slot in library.get_slots_with_token()? {
             let (module, sender) = (Arc::clone(self), sender.clone());
             let read = move || -> Result<(Slot, SlotInfo, TokenInfo), Fault> {
-                let _reset_guard = module.prevent_reset();
+                let _reset_guard = module.prevent_library_reset();
                 Ok((slot, module.library()?.get_slot_info(slot)?, module.token_info(slot)?))
             };
             faults.extend(

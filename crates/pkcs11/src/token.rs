@@ -94,14 +94,14 @@ impl Token {
             })
         };
         if access == SessionAccess::ReadOnly {
-            let _reset_guard = self.module.prevent_reset();
+            let _reset_guard = self.module.prevent_library_reset();
             let idle = self.module.idle_sessions_by_token.lock().get_mut(&self.uri).and_then(Vec::pop);
             if let Some(Ok(result)) = idle.map(run) {
                 return Ok(result);
             }
         }
         self.with_slot(|slot, token| {
-            self.close_lost_sessions();
+            self.close_logged_out_sessions();
             let library = self.module.library()?;
             let session = if access == SessionAccess::ReadWrite {
                 library.open_rw_session(slot)
@@ -120,7 +120,7 @@ impl Token {
         // Treat a missing key as a lost connection too, because some modules report a disconnected token as empty.
         let is_lost = |fault: &Fault| fault.is_transient() || *fault == Fault::KeyNotFound;
         let attempt = || {
-            let _reset_guard = self.module.prevent_reset();
+            let _reset_guard = self.module.prevent_library_reset();
             let result = self.module.find_token(&self.uri).and_then(|(slot, token)| call(slot, &token));
             match result.as_ref().is_err_and(is_lost) {
                 true => self.module.reachable_tokens.lock().remove(&self.uri),
@@ -129,14 +129,14 @@ impl Token {
             result
         };
         match attempt() {
-            Err(fault) if is_lost(&fault) && self.module.try_reset() => attempt(),
+            Err(fault) if is_lost(&fault) && self.module.try_reset_library() => attempt(),
             result => result,
         }
     }
 
     /// Closes the idle sessions that are no longer logged in. The module may reuse their handles, so closing them later
     /// could close a new session.
-    fn close_lost_sessions(&self) {
+    fn close_logged_out_sessions(&self) {
         let idle = self.module.idle_sessions_by_token.lock().remove(&self.uri).unwrap_or_default();
         idle.into_iter().filter(|pooled| is_logged_in(&pooled.session)).for_each(|pooled| self.release_session(pooled));
     }
@@ -210,7 +210,7 @@ impl Drop for Token {
         self.module.reachable_tokens.lock().remove(&self.uri);
         let (module, uri) = (Arc::clone(&self.module), self.uri.clone());
         drop(self.call_runner.run(CLOSE_TIMEOUT, move || {
-            let _reset_guard = module.prevent_reset();
+            let _reset_guard = module.prevent_library_reset();
             let sessions = module.idle_sessions_by_token.lock().remove(&uri);
             drop(sessions);
         }));

@@ -4,7 +4,7 @@
 //! depends on this crate, so that the check runs in the first minute rather than after hundreds of libraries.
 
 /// The directory of libz3, if it is not on the linker's default search path.
-pub const Z3_DIRECTORY: Option<&str> = option_env!("SERIATIM_Z3_FOLDER");
+pub const Z3_DIRECTORY: Option<&str> = option_env!("SERIATIM_Z3_DIRECTORY");
 
 /// Tells Cargo to rerun the calling build script only when `build.rs` changes. Build scripts call this function to make
 /// their crate depend on the prerequisite check.

@@ -6,7 +6,7 @@ use crate::{Problem, ProblemKind};
 
 /// The tag in an error's [`Problem::resource`] field that identifies the error as a refusal of read credentials.
 const CREDENTIAL_RESOURCE_KIND: &str = "pass";
-const RESUME_BATCH_PREFIX: &str = "resume-at-";
+const RESUME_BATCH_RESOURCE_PREFIX: &str = "resume-at-";
 const BLOCKED_PARTY_RESOURCE_KIND: &str = "blocked-party";
 
 /// The reason why a node refused a caller's read credentials.
@@ -29,7 +29,7 @@ impl CredentialRefusal {
         match name.as_str() {
             "needed" => Some(Self::Missing),
             "invalid" => Some(Self::Invalid),
-            other => other.strip_prefix(RESUME_BATCH_PREFIX)?.parse().ok().map(Self::StreamClosedBeforeBatch),
+            other => other.strip_prefix(RESUME_BATCH_RESOURCE_PREFIX)?.parse().ok().map(Self::StreamClosedBeforeBatch),
         }
     }
 
@@ -39,7 +39,7 @@ impl CredentialRefusal {
         let name = match self {
             Self::Missing => "needed".to_owned(),
             Self::Invalid => "invalid".to_owned(),
-            Self::StreamClosedBeforeBatch(batch) => format!("{RESUME_BATCH_PREFIX}{batch}"),
+            Self::StreamClosedBeforeBatch(batch) => format!("{RESUME_BATCH_RESOURCE_PREFIX}{batch}"),
         };
         Problem {
             resource: Some((CREDENTIAL_RESOURCE_KIND.to_owned(), name)),

@@ -34,7 +34,7 @@ impl SiteLinks {
     /// Queues bytes on a link, and returns their arrival time.
     pub fn schedule_arrival(&self, from: usize, to: usize, bytes: usize) -> Instant {
         let mut sent_at = Instant::now();
-        if let Some(rate) = self.topology.bandwidth(from, to) {
+        if let Some(rate) = self.topology.link_bytes_per_second(from, to) {
             let mut links = self.busy_until_by_link.lock().unwrap_or_else(PoisonError::into_inner);
             let busy_until = links.entry((from, to)).or_insert(sent_at);
             let nanos = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_mul(1_000_000_000) / rate;

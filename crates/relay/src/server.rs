@@ -14,10 +14,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{SiteLinks, Topology, find_connection_owner};
 
-const CHUNK_BYTES: usize = 64 * 1024;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// The maximum number of chunks in flight in one direction of a connection. Their total size exceeds every HTTP/2
 /// window that the cluster uses.
-const IN_FLIGHT_CHUNKS_MAX: usize = 4_096;
+const IN_FLIGHT_BUFFERS_MAX: usize = 4_096;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A set of TCP relays that delay traffic between emulated sites. Dropping the value closes the listening ports.
@@ -103,9 +103,9 @@ async fn forward_with_delay(
     mut input: impl AsyncRead + Unpin,
     mut output: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    let (in_flight, mut arriving) = mpsc::channel::<(Instant, Vec<u8>)>(IN_FLIGHT_CHUNKS_MAX);
+    let (in_flight, mut arriving) = mpsc::channel::<(Instant, Vec<u8>)>(IN_FLIGHT_BUFFERS_MAX);
     let read_loop = async move {
-        let mut buffer = vec![0; CHUNK_BYTES];
+        let mut buffer = vec![0; READ_BUFFER_BYTES];
         while let Ok(count @ 1..) = input.read(&mut buffer).await {
             let arrival = links.schedule_arrival_with_backpressure(from, to, count).await;
             in_flight.send((arrival, buffer[..count].to_vec())).await.map_err(io::Error::other)?;

@@ -27,7 +27,7 @@ pub struct Topology {
 
 impl Topology {
     /// Returns whether latency or bandwidth is emulated, in which case traffic must pass through relays.
-    pub const fn is_emulated(&self) -> bool {
+    pub const fn emulates_latency_or_bandwidth(&self) -> bool {
         self.rtt.is_some() || self.bandwidth.is_some()
     }
 
@@ -56,7 +56,7 @@ impl Topology {
         self.rtt.as_ref().and_then(|rtt| rtt.value_for_link(from, to)).unwrap_or_default() / 2
     }
 
-    pub(crate) fn bandwidth(&self, from: usize, to: usize) -> Option<NonZeroU64> {
+    pub(crate) fn link_bytes_per_second(&self, from: usize, to: usize) -> Option<NonZeroU64> {
         self.bandwidth.as_ref()?.value_for_link(from, to)
     }
 
@@ -148,7 +148,10 @@ mod tests {
         let topology = Topology::parse("70, 3-1=250 ms", Some("1-2=8Mbit/s")).unwrap();
         let delays = [(0, 0), (0, 1), (0, 2), (2, 0)].map(|(from, to)| topology.one_way_delay(from, to).as_millis());
         assert_eq!((delays, topology.rtt_max_ms()), ([0, 35, 125, 125], Some(250)));
-        assert_eq!((topology.bandwidth(1, 0), topology.bandwidth(0, 2)), (NonZeroU64::new(1_000_000), None));
+        assert_eq!(
+            (topology.link_bytes_per_second(1, 0), topology.link_bytes_per_second(0, 2)),
+            (NonZeroU64::new(1_000_000), None)
+        );
         assert_eq!((topology.site_for_process(4), Topology::parse("1-5=9", None).unwrap().site_for_process(4)), (1, 4));
     }
 

@@ -23,7 +23,7 @@ use crate::problem::HttpFailure;
 /// The size limit of a form body, in bytes. It must be large enough for a hex-encoded transaction.
 const FORM_BYTES_MAX: usize = 1024 * 1024;
 /// The size limit, in bytes, of a placeholder body such as `{}` on a route that accepts no body.
-const EMPTY_BODY_BYTES_MAX: usize = 64;
+const PLACEHOLDER_BODY_BYTES_MAX: usize = 64;
 /// The timeout for receiving a form or a placeholder body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -123,7 +123,7 @@ impl DeclaredRoutes {
             AcceptedRequestBody::CheckedByHandler => body,
             AcceptedRequestBody::None if body.is_end_stream() => body,
             AcceptedRequestBody::None => {
-                match read_body(body, EMPTY_BODY_BYTES_MAX).await.as_deref().map(<[u8]>::trim_ascii) {
+                match read_body(body, PLACEHOLDER_BODY_BYTES_MAX).await.as_deref().map(<[u8]>::trim_ascii) {
                     Some(b"" | b"{}" | b"null") => Body::empty(),
                     Some(_) | None => {
                         return Err(Problem::bad_request(

@@ -30,7 +30,7 @@ const CACHE_MAP_BYTES_MAX: usize = 100_000 * BYTES_PER_CACHED_KEY;
 /// The estimated memory use of one cached idempotency key, in bytes.
 const BYTES_PER_CACHED_KEY: usize = 256;
 /// The size limit of a cached response, in bytes. If the response is larger, a repeated request is executed again.
-const RESPONSE_BYTES_MAX: u16 = 16 * 1024;
+const CACHED_RESPONSE_BYTES_MAX: u16 = 16 * 1024;
 
 /// A server's cache of recently used idempotency keys.
 #[derive(Debug)]
@@ -103,12 +103,13 @@ impl IdempotencyCache {
     /// Caches the response for repeats of the request, unless the response is large, streamed or
     /// [`TransientResponseMarker`].
     pub async fn cache_response(&self, request: IdempotentRequest, response: Response) -> Response {
-        let is_small = response.body().size_hint().exact().is_some_and(|bytes| bytes <= RESPONSE_BYTES_MAX.into());
+        let is_small =
+            response.body().size_hint().exact().is_some_and(|bytes| bytes <= CACHED_RESPONSE_BYTES_MAX.into());
         if !is_small || response.extensions().get::<TransientResponseMarker>().is_some() {
             return response;
         }
         let (parts, body) = response.into_parts();
-        let body = to_bytes(body, RESPONSE_BYTES_MAX.into()).await.unwrap_or_default();
+        let body = to_bytes(body, CACHED_RESPONSE_BYTES_MAX.into()).await.unwrap_or_default();
         let response = Some((parts.status, parts.headers.clone(), body.clone()));
         self.0
             .lock()

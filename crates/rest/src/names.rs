@@ -8,11 +8,11 @@ const NAME_CHARACTERS_MAX: usize = 64;
 /// Creates the error for an unknown parameter or field name, and suggests the closest known name.
 pub(crate) fn unknown_name_problem(kind: &str, name: &str, known_names: &[impl AsRef<str>]) -> Problem {
     let name = truncate_name(name);
-    let advice = suggest_name(&name, known_names);
+    let advice = format_name_suggestion(&name, known_names);
     Problem::bad_request(name, format!("unknown {kind}: {advice}"))
 }
 
-pub(crate) fn suggest_name(name: &str, known_names: &[impl AsRef<str>]) -> String {
+pub(crate) fn format_name_suggestion(name: &str, known_names: &[impl AsRef<str>]) -> String {
     let known_names: Vec<&str> = known_names.iter().map(AsRef::as_ref).collect();
     let supported_names =
         if known_names.is_empty() { "none".to_owned() } else { format!("`{}`", known_names.join("`, `")) };

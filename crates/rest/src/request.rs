@@ -11,7 +11,7 @@ use proto::Problem;
 use serde::de::DeserializeOwned;
 use serde_path_to_error::Segment;
 
-use crate::names::{suggest_name, truncate_name};
+use crate::names::{format_name_suggestion, truncate_name};
 use crate::problem::HttpFailure;
 
 /// The IP address of the client that sent a request. The server adds it to each request's extensions.
@@ -76,7 +76,7 @@ fn with_suggestion(reason: String) -> String {
         let rest = reason.strip_prefix(prefix)?;
         let (name, expected) = rest.rsplit_once("`, expected ")?;
         let known_names: Vec<&str> = expected.split('`').skip(1).step_by(2).collect();
-        Some(format!("unknown {kind}: {}", suggest_name(name, &known_names)))
+        Some(format!("unknown {kind}: {}", format_name_suggestion(name, &known_names)))
     };
     rewrite("field", "unknown field `").or_else(|| rewrite("value", "unknown variant `")).unwrap_or(reason)
 }

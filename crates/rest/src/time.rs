@@ -25,13 +25,13 @@ fn parse_unix_millis(text: &mut TimeParser<'_>) -> Option<i64> {
     (text.skip_prefix("-") == has_dashes).then_some(())?;
     let day = NaiveDate::from_ymd_opt(year, month, text.parse_digits(2)?.into())?;
     let before_time = text.0;
-    let time = if text.skip_prefix("T") || text.skip_prefix(" ") { text.parse_time_of_day()? } else { 0 };
+    let time = if text.skip_prefix("T") || text.skip_prefix(" ") { text.parse_time_of_day_millis()? } else { 0 };
     // Refuse `2026-12-24 04:00` as ambiguous, because it may be `2026-12-24+04:00` with a plus sign that URL decoding
     // turned into a space.
     if before_time.starts_with(' ') && before_time.len() <= " 04:00".len() && text.0.is_empty() {
         return None;
     }
-    Some(day.and_hms_opt(0, 0, 0)?.and_utc().timestamp_millis() + time - text.parse_utc_offset()?)
+    Some(day.and_hms_opt(0, 0, 0)?.and_utc().timestamp_millis() + time - text.parse_utc_offset_millis()?)
 }
 
 /// A parser for times, which holds the remaining input.
@@ -58,7 +58,7 @@ impl TimeParser<'_> {
     }
 
     /// Parses a time of day into milliseconds since midnight, rounded up.
-    fn parse_time_of_day(&mut self) -> Option<i64> {
+    fn parse_time_of_day_millis(&mut self) -> Option<i64> {
         let hour = i64::from(self.parse_digits(2)?);
         let minute = self.parse_minutes_or_seconds();
         let second = minute.and_then(|_| self.parse_minutes_or_seconds());
@@ -76,7 +76,7 @@ impl TimeParser<'_> {
     }
 
     /// Parses the remaining input as a UTC offset, in milliseconds ahead of UTC.
-    fn parse_utc_offset(&mut self) -> Option<i64> {
+    fn parse_utc_offset_millis(&mut self) -> Option<i64> {
         if ["", "Z", "UTC", "GMT"].contains(&self.0.trim_start()) {
             return Some(0);
         }

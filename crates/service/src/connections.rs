@@ -67,7 +67,7 @@ pub fn connections_max(open_files: usize) -> usize {
 #[derive(Debug)]
 pub struct LimitedListener {
     listener: TcpListener,
-    client_preface_length: usize,
+    client_preface_bytes: usize,
     connection_table: Arc<ConnectionTable>,
     tls: Option<(Identity, ApplicationProtocol)>,
 }
@@ -79,7 +79,7 @@ impl LimitedListener {
     pub fn new(listener: TcpListener, connections_max: usize, preface_bytes: usize) -> Self {
         Self {
             listener,
-            client_preface_length: preface_bytes,
+            client_preface_bytes: preface_bytes,
             connection_table: ConnectionTable::new(connections_max),
             tls: None,
         }
@@ -116,7 +116,7 @@ impl LimitedListener {
                 continue;
             }
             let preface =
-                PendingPreface { bytes_left: self.client_preface_length, deadline: Box::pin(sleep(PREFACE_TIMEOUT)) };
+                PendingPreface { bytes_left: self.client_preface_bytes, deadline: Box::pin(sleep(PREFACE_TIMEOUT)) };
             let preface = Some(preface).filter(|preface| preface.bytes_left > 0);
             let stream = match &self.tls {
                 None => AcceptedStream::plain(stream),

@@ -69,7 +69,7 @@ async fn handle_readiness_probe(State(health): State<HealthMonitor>) -> (StatusC
     }
     // Also list DNS lookup problems. They do not fail readiness themselves, but may explain why the process is not
     // ready.
-    let blocking_messages = report.blocking_conditions().map(|condition| condition.message.to_owned());
+    let blocking_messages = report.active_not_ready_conditions().map(|condition| condition.message.to_owned());
     let reasons: Vec<String> = blocking_messages.chain(tls::lookup_problems()).collect();
     (StatusCode::SERVICE_UNAVAILABLE, reasons.join("; "))
 }

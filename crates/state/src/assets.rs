@@ -51,7 +51,7 @@ impl LedgerState {
 
     /// Returns the name and decimal places that the asset's issuer first declared, and whether the asset was used
     /// before then.
-    pub fn asset_record(&self, asset: &AssetType) -> Result<AssetDescriptionStatus, StateFault> {
+    pub fn asset_description_status(&self, asset: &AssetType) -> Result<AssetDescriptionStatus, StateFault> {
         self.query(|view| {
             let (description, first_use) = (view.asset_description(asset)?, view.first_use_log_position(asset)?);
             let used_undescribed = match &description {

@@ -23,8 +23,8 @@ use seams::saturating;
 use storage::Table;
 
 use super::codec;
-use super::coverage::RANGES_PER_PROVER_MAX;
-use super::query::{ReadKey, read_all};
+use super::coverage::PROVED_BATCH_RANGES_PER_PROVER_MAX;
+use super::query::{ReadKey, collect_without_short_circuit};
 use super::tables::StateView;
 use super::{CoreMetadata, LedgerState, ProofGap, StateFault};
 
@@ -41,7 +41,7 @@ const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 const ATTESTATIONS_PER_SCAN: usize = 16;
 const _: () = assert!(ATTESTATION_BYTES_MAX <= PAGE_BYTES_MAX);
 /// Number of index rows read per store scan.
-const ROWS_PER_SCAN: usize = 1_024;
+const INDEX_ROWS_PER_SCAN: usize = 1_024;
 
 /// Key prefix of the rows that map an attestation's number to the attestation.
 const ATTESTATION_KEY_PREFIX: u8 = 0;
@@ -75,7 +75,7 @@ pub enum AttestationRefusal {
     },
     /// The attestation would exceed the limit on the number of disjoint batch ranges that one prover may prove.
     #[error(
-        "this prover's key has proved {RANGES_PER_PROVER_MAX} separate ranges of batches, which is the limit: replace the key"
+        "this prover's key has proved {PROVED_BATCH_RANGES_PER_PROVER_MAX} separate ranges of batches, which is the limit: replace the key"
     )]
     TooManyProvedBatchRanges,
     /// The attestation covers batches that do not exist yet.
@@ -96,9 +96,9 @@ pub struct ProverProgress {
     /// The number of the prover's last attestation.
     pub last_attestation_number: u64,
     /// The last batch that the prover has attested.
-    pub last_batch: u64,
+    pub last_attested_batch: u64,
     /// The last batch in the prover's unbroken run of proofs, which stops at its first refuted or inconclusive verdict.
-    /// It equals `last_batch` if every verdict was a proof, and is 0 if the first verdict was not.
+    /// It equals `last_attested_batch` if every verdict was a proof, and is 0 if the first verdict was not.
     pub last_proved_batch: u64,
     /// Number of batches that the prover reported as proved.
     pub proved_batch_count: u64,
@@ -126,7 +126,7 @@ impl ProverProgress {
     /// If the prover's very first verdict was not a proof, the batch number is only an estimate. The estimate may be
     /// too high once the alarm for a refutation has been cleared.
     pub fn first_unproved_batch(&self) -> Option<u64> {
-        (self.last_proved_batch < self.last_batch).then(|| match (self.last_proved_batch, &self.alarm) {
+        (self.last_proved_batch < self.last_attested_batch).then(|| match (self.last_proved_batch, &self.alarm) {
             (0, Some(alarm)) => self.estimate_first_attested_batch().min(alarm.batch),
             (0, None) => self
                 .estimate_first_attested_batch()
@@ -139,7 +139,7 @@ impl ProverProgress {
     /// Estimates the first batch that the prover attested, by counting back from its last batch. The result is an upper
     /// bound, because refuted batches are not counted.
     pub(super) const fn estimate_first_attested_batch(&self) -> u64 {
-        (self.last_batch + 1).saturating_sub(self.proved_batch_count + self.inconclusive_batch_count)
+        (self.last_attested_batch + 1).saturating_sub(self.proved_batch_count + self.inconclusive_batch_count)
     }
 }
 
@@ -271,24 +271,25 @@ pub(super) fn admit_attestation(
     let is_proof = refuted.is_none() && inconclusive == 0 && head_mismatch.is_none();
     let alarm = match refuted.or(head_mismatch) {
         Some(description) => Some(description),
-        None => find_contradiction(view, &attestation)?,
+        None => find_prover_disagreement(view, &attestation)?,
     };
     let alarm = alarm.map(|description| Alarm { batch: first_batch, description });
     // If the attestation covers older batches that the prover had skipped, do not update the prover's last hash and
     // last batch.
-    let progress_if_backfill = before.filter(|before| core.coverage.is_some() && last_batch < before.last_batch);
+    let progress_if_backfill =
+        before.filter(|before| core.coverage.is_some() && last_batch < before.last_attested_batch);
     let (last, chain_end) = progress_if_backfill
-        .map_or_else(|| (attestation.hash(), last_batch), |it| (it.last_attestation_hash, it.last_batch));
+        .map_or_else(|| (attestation.hash(), last_batch), |it| (it.last_attestation_hash, it.last_attested_batch));
     let proved_batch = match before {
         // Once the prover has failed to prove a batch, its later proofs do not extend the proved range.
-        Some(before) if before.last_proved_batch < before.last_batch => before.last_proved_batch,
+        Some(before) if before.last_proved_batch < before.last_attested_batch => before.last_proved_batch,
         Some(_) | None if is_proof => chain_end,
         before => before.map_or(0, |_| first_batch - 1),
     };
     let progress = ProverProgress {
         last_attestation_hash: last,
         last_attestation_number: number,
-        last_batch: chain_end,
+        last_attested_batch: chain_end,
         last_proved_batch: proved_batch,
         proved_batch_count: before.map_or(0, |before| before.proved_batch_count) + proved,
         inconclusive_batch_count: before.map_or(0, |before| before.inconclusive_batch_count) + inconclusive,
@@ -329,18 +330,19 @@ fn decode_and_validate(
     let prover_progress = proofs.progress_by_prover.get(&attestation.prover);
     let predecessor =
         prover_progress.map_or(Attestation::NONE, |prover_progress| prover_progress.last_attestation_hash);
-    let expected = prover_progress.map_or(statement.first_batch, |prover_progress| prover_progress.last_batch + 1);
+    let expected =
+        prover_progress.map_or(statement.first_batch, |prover_progress| prover_progress.last_attested_batch + 1);
     let named_predecessor = attestation.findings.predecessor;
     let is_next = match core.coverage.as_ref().map(|coverage| coverage.batches_proved_by(&attestation.prover)) {
         None => (statement.first_batch, named_predecessor) == (expected, predecessor),
         Some(proved) => {
             let batches = (statement.first_batch..=statement.last_batch).into();
-            if proved.union(&batches).ranges().len() > RANGES_PER_PROVER_MAX {
+            if proved.union(&batches).ranges().len() > PROVED_BATCH_RANGES_PER_PROVER_MAX {
                 return Err(AttestationRefusal::TooManyProvedBatchRanges);
             }
             let is_backfill = named_predecessor == Attestation::NONE
                 && prover_progress.is_some_and(|prover_progress| {
-                    statement.last_batch < prover_progress.last_batch
+                    statement.last_batch < prover_progress.last_attested_batch
                         && prover_progress.first_unproved_batch().is_none()
                 })
                 && proved.intersection(&batches).is_empty();
@@ -374,7 +376,7 @@ fn find_head_mismatch(view: &StateView<'_>, attestation: &Attestation) -> Result
 }
 
 /// Returns an alarm message if another prover proved one of the attestation's batches from different evidence.
-fn find_contradiction(view: &StateView<'_>, attestation: &Attestation) -> Result<Option<String>, StateFault> {
+fn find_prover_disagreement(view: &StateView<'_>, attestation: &Attestation) -> Result<Option<String>, StateFault> {
     let statement = &attestation.findings.statement;
     if !attestation.findings.verdict.is_proved() {
         return Ok(None);
@@ -426,8 +428,8 @@ fn scan_batch_index(
     let mut rows = Vec::new();
     let mut next = from;
     while rows.len() < limit {
-        let page = kv.scan(Table::Attestations, &[BATCH_INDEX_KEY_PREFIX], &next, ROWS_PER_SCAN)?;
-        let more = page.last().filter(|(key, _)| page.len() == ROWS_PER_SCAN && key[..] < *end);
+        let page = kv.scan(Table::Attestations, &[BATCH_INDEX_KEY_PREFIX], &next, INDEX_ROWS_PER_SCAN)?;
+        let more = page.last().filter(|(key, _)| page.len() == INDEX_ROWS_PER_SCAN && key[..] < *end);
         let more = more.map(|(key, _)| [key.as_ref(), &[0]].concat());
         rows.extend(page.into_iter().filter(|(key, _)| key[..] < *end));
         match more {
@@ -548,7 +550,7 @@ impl LedgerState {
     }
 
     /// Returns a summary of how far the provers have proved the ledger.
-    pub fn proof_status(&self) -> ProofProgress {
+    pub fn proof_progress(&self) -> ProofProgress {
         let core = &self.read_lock_memory_state().core_metadata;
         let set = &core.configuration.provers;
         ProofProgress {
@@ -573,7 +575,9 @@ impl LedgerState {
         let found = self.query(|view| {
             view.check_evidence_retained(batch)?;
             let numbers = view.attestation_numbers_for_batches(batch, batch)?.into_iter();
-            read_all(numbers.map(|(_, number)| Ok(view.attestation(number)?.map(|it| (number, it)))))
+            collect_without_short_circuit(
+                numbers.map(|(_, number)| Ok(view.attestation(number)?.map(|it| (number, it)))),
+            )
         })?;
         let covering_attestations =
             found.into_iter().flatten().filter(|(_, it)| it.findings.statement.first_batch <= batch);

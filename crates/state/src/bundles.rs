@@ -53,7 +53,7 @@ impl LedgerState {
         leader_time: LogTime,
         position: Bytes,
     ) -> Result<AppliedEntry, StateFault> {
-        let verified_certificates = self.verified_certificates.take(&certified.certificates);
+        let verified_certificates = self.verified_certificates.take_matching(&certified.certificates);
         let admitted_bundle = match self.admit_bundle(&self.configuration(), &certified, &verified_certificates) {
             Ok(admitted_bundle) => admitted_bundle,
             Err(fault) => {
@@ -66,7 +66,7 @@ impl LedgerState {
             }
         };
         let log_time = next_log_time(&self.read_lock_memory_state().core_metadata, leader_time);
-        let effects = self.with_direct_view(|view| {
+        let effects = self.with_direct_read_view(|view| {
             self.compute_bundle_effects(&view, &view.memory.core_metadata, threads, &admitted_bundle, log_time)
         })?;
         let digest = admitted_bundle.layout().digest();

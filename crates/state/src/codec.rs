@@ -33,18 +33,18 @@ impl PartialOrd for OwnerKey {
 }
 
 /// The contract kind byte in an [`OwnerKey`] for a position with a positive quantity.
-const KIND_POSITION: u8 = 0;
+const KIND_POSITIVE_POSITION: u8 = 0;
 const KIND_GRANT: u8 = 1;
 const KIND_ALLOCATION: u8 = 2;
 /// The contract kind of a position with a quantity of zero or less. A separate kind lets commands select positive
 /// positions without scanning an unbounded number of debts.
-const KIND_DEBT: u8 = 3;
+const KIND_NON_POSITIVE_POSITION: u8 = 3;
 
 impl OwnerKey {
     pub(super) fn from_output(output: &LiveOutput) -> Self {
         let kind = match output.contract {
-            Contract::Position(held) if held.quantity.is_positive() => KIND_POSITION,
-            Contract::Position(_) => KIND_DEBT,
+            Contract::Position(held) if held.quantity.is_positive() => KIND_POSITIVE_POSITION,
+            Contract::Position(_) => KIND_NON_POSITIVE_POSITION,
             Contract::Grant(_) => KIND_GRANT,
             Contract::Allocation(_) => KIND_ALLOCATION,
         };
@@ -108,25 +108,29 @@ fn owner_prefix(holder: &Party, asset: &AssetType, kind: u8) -> OwnerPrefix {
 
 /// Key prefix of an owner's positive positions in one asset.
 pub(super) fn positions_prefix(owner: &Party, asset: &AssetType) -> OwnerPrefix {
-    owner_prefix(owner, asset, KIND_POSITION)
+    owner_prefix(owner, asset, KIND_POSITIVE_POSITION)
 }
 
 /// The stored form of an unspent output: a value of the `Live` table.
 #[derive(BorshSerialize, BorshDeserialize)]
 struct UnspentRow {
     origin: Origin,
-    sequence: u64,
+    creation_log_position: u64,
     contract: Contract,
 }
 
 pub(super) fn append_unspent_row(value: &mut Vec<u8>, output: &LiveOutput) {
-    let row = UnspentRow { origin: output.origin, sequence: output.place.sequence.get(), contract: output.contract };
+    let row = UnspentRow {
+        origin: output.origin,
+        creation_log_position: output.place.sequence.get(),
+        contract: output.contract,
+    };
     ledger::identifier::append_canonical_bytes(value, &row);
 }
 
 pub(super) fn decode_unspent_row(id: OutputId, value: &[u8]) -> Option<LiveOutput> {
     let row = UnspentRow::try_from_slice(value).ok()?;
-    let position = Place { sequence: Sequence::new(row.sequence), index: row.origin.index };
+    let position = Place { sequence: Sequence::new(row.creation_log_position), index: row.origin.index };
     Some(LiveOutput { id, origin: row.origin, place: position, contract: row.contract })
 }
 

@@ -21,7 +21,7 @@ use super::{AppliedEntry, CoreMetadata, EntryResult, LedgerState};
 
 /// The maximum number of disjoint batch ranges that one prover may prove, so that a stolen prover key cannot inflate
 /// the state.
-pub(super) const RANGES_PER_PROVER_MAX: usize = 256;
+pub(super) const PROVED_BATCH_RANGES_PER_PROVER_MAX: usize = 256;
 /// The prefix of a log entry that holds an [`ArchiveConfirmation`]: the protocol version, a zero log time, and a unique
 /// tag.
 const ARCHIVE_CONFIRMATION_PREFIX: [u8; 10] = [Protocol::COVERAGE.number(), 0, 0, 0, 0, 0, 0, 0, 0, 6];
@@ -32,7 +32,7 @@ pub(super) struct CoverageRow {
     /// The batches that each prover has proved. Proofs that follow a prover's first refuted or inconclusive verdict are
     /// excluded.
     proved_batches_by_prover: BTreeMap<Party, BatchSet>,
-    pub(super) proved_batches: BatchSet,
+    pub(super) batches_proved_by_quorum: BatchSet,
     pub(super) last_archived_batch: u64,
     /// The sequence number of the newest attestation that may be pruned. Later attestations are retained even if their
     /// batches are pruned.
@@ -122,7 +122,7 @@ impl CoreMetadata {
                 &(1..=batch_reached_by_quorum(provers.required, last_proved_batches).unwrap_or(0)).into(),
             );
         }
-        coverage.proved_batches = coverage.proved_batches.union(&quorum);
+        coverage.batches_proved_by_quorum = coverage.batches_proved_by_quorum.union(&quorum);
         if !waits_for_archive {
             coverage.last_prunable_attestation_number = self.attestation_state.attestation_count;
         }
@@ -133,13 +133,13 @@ impl CoreMetadata {
         let acknowledged_gaps = &self.coverage_settings.acknowledged_gaps;
         self.coverage
             .as_ref()
-            .map_or(from, |coverage| coverage.proved_batches.union(acknowledged_gaps).first_missing(from))
+            .map_or(from, |coverage| coverage.batches_proved_by_quorum.union(acknowledged_gaps).first_missing(from))
     }
 
     /// Returns the last proved batch before the first batch that still needs a proof. Returns `None` before protocol
     /// version 12.
     pub(super) fn last_proved_batch_before_gap(&self) -> Option<u64> {
-        let proved_batches = &self.coverage.as_ref()?.proved_batches;
+        let proved_batches = &self.coverage.as_ref()?.batches_proved_by_quorum;
         Some(proved_batches.difference(&(self.first_batch_needing_proof(1)..=u64::MAX).into()).last().unwrap_or(0))
     }
 
@@ -171,7 +171,7 @@ impl LedgerState {
     /// Returns a report of the proved batches, the proof gaps and the archive's progress.
     pub fn coverage(&self) -> ProofCoverage {
         let core = &self.read_lock_memory_state().core_metadata;
-        let CoverageRow { proved_batches_by_prover: proved_by, proved_batches: proved, .. } =
+        let CoverageRow { proved_batches_by_prover: proved_by, batches_proved_by_quorum: proved, .. } =
             core.coverage.clone().unwrap_or_default();
         let (is_tracked, earliest_evidence_batch) = (core.coverage.is_some(), core.evidence_pruning_boundary().batch);
         let acknowledged_gaps = core.coverage_settings.acknowledged_gaps.difference(&proved);

@@ -145,7 +145,12 @@ impl CoreMetadata {
             let is_refuted = progress.alarm.is_some() || progress.inconclusive_batch_count == 0;
             Some((
                 *key,
-                ProofGap { first_batch, last_batch: progress.last_batch, is_refuted, is_first_gap_of_prover: true },
+                ProofGap {
+                    first_batch,
+                    last_batch: progress.last_attested_batch,
+                    is_refuted,
+                    is_first_gap_of_prover: true,
+                },
             ))
         };
         self.evidence_retention = Some(EvidenceRetention {
@@ -214,7 +219,7 @@ impl CoreMetadata {
         if let Some(evidence) = &mut self.evidence_retention {
             let newest_batch = self.commitments.head().batch;
             let proved_batches = match &self.coverage {
-                Some(coverage) => coverage.proved_batches.clone(),
+                Some(coverage) => coverage.batches_proved_by_quorum.clone(),
                 None => BatchSet::batches_with_quorum(
                     evidence.proved_ranges(&self.attestation_state.progress_by_prover).values(),
                     provers.required.into(),

@@ -21,25 +21,25 @@ use super::{AttestationState, CoreMetadata, StateFault, StatePart, assets, codec
 
 /// The target size of an exported chunk: rows are added until their keys and values reach this size. The value is part
 /// of the export format and must not change.
-const CHUNK_BYTES: usize = 2 << 20;
+const EXPORT_CHUNK_BYTES: usize = 2 << 20;
 /// The maximum number of bytes to scan when serving an exported chunk. A chunk that needs a longer scan is cached, so
 /// that every chunk can be served quickly.
-const SCANNED_BYTES_MAX: usize = 16 * CHUNK_BYTES;
+const SCANNED_BYTES_PER_CHUNK_MAX: usize = 16 * EXPORT_CHUNK_BYTES;
 
 /// The hash of each section of the exported state, such as the ledger data or the cluster membership.
 pub type StateHashes = BTreeMap<StatePart, Hash>;
 /// The lengths and hashes of the chunks in one section of the exported state, in order.
-pub type ChunkList = Vec<ChunkEntry>;
+pub type ExportChunkList = Vec<ChunkLengthAndHash>;
 
 /// The length and hash that identify a chunk of exported state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct ChunkEntry {
+pub struct ChunkLengthAndHash {
     /// The chunk's length in bytes.
     pub length: u64,
     hash: Hash,
 }
 
-impl ChunkEntry {
+impl ChunkLengthAndHash {
     /// Computes the length and hash of an encoded chunk.
     #[must_use]
     pub fn from_chunk(chunk: &[u8]) -> Self {
@@ -50,7 +50,7 @@ impl ChunkEntry {
 
 /// Computes the hash of one section of the exported state from the lengths and hashes of its chunks.
 #[must_use]
-pub fn hash_state_part(part: StatePart, chunks: &[ChunkEntry]) -> Hash {
+pub fn hash_state_part(part: StatePart, chunks: &[ChunkLengthAndHash]) -> Hash {
     Hash::from_bytes(tagged_hash(b"seriatim state 1", &[&canonical_bytes(&(part, chunks))]))
 }
 
@@ -67,7 +67,7 @@ pub struct StateExport {
     core_metadata: CoreMetadata,
     limits: Limits,
     progress: Mutex<ExportProgress>,
-    chunks: OnceLock<Vec<(ChunkStart, ChunkEntry)>>,
+    chunks: OnceLock<Vec<(ChunkStart, ChunkLengthAndHash)>>,
 }
 
 #[derive(Debug, Clone)]
@@ -83,7 +83,7 @@ struct ExportProgress {
     has_canonical_rows: bool,
     /// A stack of the tables that remain to be hashed, each with the key at which its next chunk starts.
     pending_chunks: Vec<ChunkStart>,
-    hashed_chunks: Vec<(ChunkStart, ChunkEntry)>,
+    hashed_chunks: Vec<(ChunkStart, ChunkLengthAndHash)>,
 }
 
 struct ScannedChunk {
@@ -139,13 +139,13 @@ impl StateExport {
             return Ok(0);
         };
         let ScannedChunk { bytes, next_chunk_key: next, scanned_bytes } = self.scan_chunk(&start)?;
-        if scanned_bytes > SCANNED_BYTES_MAX {
+        if scanned_bytes > SCANNED_BYTES_PER_CHUNK_MAX {
             self.tables
                 .write(&|changes| changes.put(Table::Meta, &cached_chunk_key(progress.hashed_chunks.len()), &bytes))?;
         }
         progress.pending_chunks.pop();
         progress.pending_chunks.extend(next.map(|key| ChunkStart { key, ..start }));
-        let entry = ChunkEntry::from_chunk(&bytes);
+        let entry = ChunkLengthAndHash::from_chunk(&bytes);
         progress.hashed_chunks.push((start, entry));
         Ok(entry.length)
     }
@@ -158,7 +158,7 @@ impl StateExport {
 
     /// Returns the chunk list of `part`, or `None` until [`Self::advance_chunk_hashing`] has finished hashing.
     #[must_use]
-    pub fn chunks(&self, part: StatePart) -> Option<ChunkList> {
+    pub fn chunks(&self, part: StatePart) -> Option<ExportChunkList> {
         Some(self.chunks.get()?.iter().filter(|(start, _)| start.part == part).map(|(_, entry)| *entry).collect())
     }
 
@@ -189,7 +189,7 @@ impl StateExport {
             RetainedReferences::resume_from(get(Table::Meta, FIRST_RETAINED_BATCH_KEY)?.as_deref(), references_start)?;
         let mut bytes = 0;
         while retained_references.first_retained_batch(references_start).batch < history_start.batch
-            && bytes < CHUNK_BYTES
+            && bytes < EXPORT_CHUNK_BYTES
         {
             let row =
                 get(Table::Batches, &retained_references.first_retained_batch(references_start).batch.to_be_bytes())?;
@@ -236,7 +236,7 @@ impl StateExport {
         let evidence_end = part
             .has_prover_evidence_in_table(*table)
             .then(|| parts::first_retained_key(self.core_metadata.retained_history.beginning().into(), *table));
-        while let Some(from) = next.take_if(|_| bytes < CHUNK_BYTES) {
+        while let Some(from) = next.take_if(|_| bytes < EXPORT_CHUNK_BYTES) {
             let rows = self.tables.scan(*table, &[], &from, page)?;
             let mut last_key = None;
             for (key, value) in
@@ -248,7 +248,7 @@ impl StateExport {
                     bytes += key.len() + value.len();
                     chunk.rows.push((key.to_vec(), value.to_vec()));
                 }
-                if bytes >= CHUNK_BYTES {
+                if bytes >= EXPORT_CHUNK_BYTES {
                     break;
                 }
             }

@@ -79,7 +79,7 @@ fn first_use_key(asset: &AssetType) -> Vec<u8> {
 }
 
 /// Returns whether a key of the `Meta` table belongs to the index that records when each asset was first used.
-pub(super) fn is_index_key(key: &[u8]) -> bool {
+pub(super) fn is_first_use_index_key(key: &[u8]) -> bool {
     key.starts_with(FIRST_USE_PREFIX) || key == LAST_INDEXED_HEAD_ROW_KEY || key == UNINDEXED_RANGE_KEY
 }
 

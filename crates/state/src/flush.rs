@@ -140,7 +140,7 @@ impl LedgerState {
                 FlushedOverlay { changes: Arc::clone(&overlay), is_fully_written: false, read_fault: None };
             let previous = memory.flushed_overlay.replace(flushed_overlay);
             memory.overlay_version = Arc::default();
-            (overlay, core, previous, is_frozen, Arc::clone(&memory.stored_id_filter))
+            (overlay, core, previous, is_frozen, Arc::clone(&memory.transactions_bloom_filter))
         };
         if !is_frozen {
             on_room_available();
@@ -198,7 +198,7 @@ impl LedgerState {
                 self.throttle_flush(&part, percent_of_total(part.written_bytes, estimated_bytes).min(100));
             }
         };
-        self.kv.write(WriteOptions { estimated_bytes, pause_between_chunks: &pause }, &emit)?;
+        self.kv.write(WriteOptions { estimated_bytes, pause_between_write_batches: &pause }, &emit)?;
         let sync_activity = Stage::Flush.activity("writing table files");
         self.kv.sync()?;
         stored_ids.save(&*self.kv, new_ids);
@@ -246,7 +246,7 @@ impl LedgerState {
             if !is_ahead || self.flush_waiter_count.load(Ordering::Relaxed) > 0 {
                 break;
             }
-            std::thread::sleep(part.chunk_duration.min(PAUSE_DURATION_MAX));
+            std::thread::sleep(part.write_batch_duration.min(PAUSE_DURATION_MAX));
         }
     }
 

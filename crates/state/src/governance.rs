@@ -23,7 +23,7 @@ use ledger::reference_retention::ReferenceMemory;
 use ledger::setting::{ACKNOWLEDGED_GAPS_MAX, Setting};
 use storage::Table;
 
-use super::query::{ReadKey, read_all};
+use super::query::{ReadKey, collect_without_short_circuit};
 use super::{CoreMetadata, CoverageSettings, LedgerState, StateFault};
 
 /// The maximum number of signed changes in one response.
@@ -271,7 +271,7 @@ impl LedgerState {
                         .ok_or(StateFault::UnreadableRow("meta/change"))
                 }),
             };
-            read_all((first.max(1)..=last_change_number).take(count).map(read))
+            collect_without_short_circuit((first.max(1)..=last_change_number).take(count).map(read))
         })
     }
 }

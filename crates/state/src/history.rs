@@ -15,7 +15,7 @@ use ledger::{
 use super::codec::{self, OwnerKey};
 use super::proposals::{OpenProposal, OpenProposals};
 use super::proposed::find_allocation_terms;
-use super::query::read_all;
+use super::query::collect_without_short_circuit;
 use super::{BatchRecord, LedgerState, StateFault};
 
 /// A page of an owner's holdings.
@@ -65,7 +65,7 @@ impl LedgerState {
     /// # Errors
     /// The batch was pruned, or the store fails.
     pub fn batch_for_provers(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
-        self.query(|view| view.check_evidence_retained(number).and_then(|()| view.unpruned_batch(number)))
+        self.query(|view| view.check_evidence_retained(number).and_then(|()| view.batch_if_still_stored(number)))
     }
 
     /// Returns a batch's record in its stored encoding ([`BatchRecord::encode`]), even if the batch is retained only
@@ -74,7 +74,7 @@ impl LedgerState {
     /// # Errors
     /// The batch was pruned, or the store fails.
     pub fn batch_bytes(&self, number: u64) -> Result<Option<Bytes>, StateFault> {
-        let recent = self.query(|view| view.check_evidence_retained(number).map(|()| view.recent_batch(number)))?;
+        let recent = self.query(|view| view.check_evidence_retained(number).map(|()| view.batch_in_memory(number)))?;
         match recent {
             Some(record) => Ok(Some(record.encode().into())),
             // Check again that the batch is retained, because it may have been pruned since the first query.
@@ -93,7 +93,10 @@ impl LedgerState {
     }
 
     /// The batch of a sequenced transaction, and its position among that batch's records.
-    pub fn transaction(&self, id: &TransactionId) -> Result<Option<(Arc<BatchRecord>, usize)>, StateFault> {
+    pub fn transaction_batch_and_index(
+        &self,
+        id: &TransactionId,
+    ) -> Result<Option<(Arc<BatchRecord>, usize)>, StateFault> {
         let found = self.locate_transaction(id)?;
         // Confirm that `id` is a transaction id, because the `Transactions` table also indexes the ids of terms.
         Ok(found
@@ -223,7 +226,7 @@ impl LedgerState {
             let output = |key: &OwnerKey| {
                 view.unspent_output(&key.output_id())?.ok_or(StateFault::UnreadableRow("owners (void)"))
             };
-            let outputs = read_all(keys.iter().map(output))?;
+            let outputs = collect_without_short_circuit(keys.iter().map(output))?;
             Ok(HoldingsPage { outputs, head: *view.memory.core_metadata.commitments.head(), next_cursor: next })
         })
     }
@@ -231,7 +234,7 @@ impl LedgerState {
     /// Returns a receipt that proves the transaction's outcome against the signed `head`. Returns `None` if the
     /// transaction is not sequenced, or was sequenced after that head.
     pub fn receipt(&self, id: &TransactionId, head: &SignedHead) -> Result<Option<Receipt>, StateFault> {
-        let Some((batch, position)) = self.transaction(id)? else { return Ok(None) };
+        let Some((batch, position)) = self.transaction_batch_and_index(id)? else { return Ok(None) };
         let Some(record) = batch.records.get(position) else { return Ok(None) };
         if record.sequence >= head.head.size {
             return Ok(None);
@@ -277,7 +280,7 @@ impl LedgerState {
                 });
                 is_retained.then(|| reader.subtree_root(*subtree).map_err(convert_merkle_log_fault)).transpose()
             };
-            read_all(subtrees.iter().map(root))
+            collect_without_short_circuit(subtrees.iter().map(root))
         })
     }
 }

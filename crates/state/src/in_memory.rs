@@ -21,7 +21,7 @@ fn disk_read_needed<T>() -> Result<T, ViewFault> {
 }
 
 impl InMemoryView<'_> {
-    fn is_in_memory(&self, id: &TransactionId) -> bool {
+    fn has_transaction_in_memory(&self, id: &TransactionId) -> bool {
         self.0.overlays().any(|overlay| overlay.transaction_locations.contains_key(id))
     }
 }
@@ -46,7 +46,8 @@ impl LedgerView for InMemoryView<'_> {
     }
 
     fn outcome(&self, id: &TransactionId) -> Result<Option<(Sequence, RecordedOutcome)>, ViewFault> {
-        let is_known = self.is_in_memory(id) || !self.0.memory.stored_id_filter.may_contain(id.as_bytes());
+        let is_known =
+            self.has_transaction_in_memory(id) || !self.0.memory.transactions_bloom_filter.may_contain(id.as_bytes());
         if is_known { self.0.outcome(id) } else { disk_read_needed() }
     }
 
@@ -57,14 +58,14 @@ impl LedgerView for InMemoryView<'_> {
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
         let in_memory_from = self.0.first_log_position_in_memory();
         let may_have_settled = |(terms, since): &(TermsId, Sequence)| {
-            self.is_in_memory(&codec::settlement_row_key(terms))
-                || (*since < in_memory_from && self.0.memory.stored_id_filter.may_contain(terms.as_bytes()))
+            self.has_transaction_in_memory(&codec::settlement_row_key(terms))
+                || (*since < in_memory_from && self.0.memory.transactions_bloom_filter.may_contain(terms.as_bytes()))
         };
         if terms.iter().any(may_have_settled) { disk_read_needed() } else { Ok(None) }
     }
 
     fn log_root_at(&self, size: Sequence) -> Result<Option<Hash>, ViewFault> {
-        self.0.recent_log_root(size).map_or_else(disk_read_needed, |root| Ok(Some(root)))
+        self.0.log_root_in_memory(size).map_or_else(disk_read_needed, |root| Ok(Some(root)))
     }
 
     fn positions(&self, _owner: &Party, _asset: &AssetType, _limit: usize) -> Result<Vec<LiveOutput>, ViewFault> {

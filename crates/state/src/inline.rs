@@ -54,7 +54,7 @@ impl LedgerState {
             precomputed_entry.computed_bundle?
         } else {
             let (certified, leader_time) = self.decode_small_bundle(entry)?;
-            let verified_certificates = self.verified_certificates.take(&certified.certificates);
+            let verified_certificates = self.verified_certificates.take_matching(&certified.certificates);
             self.compute_in_memory(&memory, certified, leader_time, &verified_certificates)?
         };
         let ComputedBundle { certified_bundle: certified, digest, log_time, effects } = computed_bundle;
@@ -68,7 +68,7 @@ impl LedgerState {
     pub fn precompute_entry_effects(&self, entry: Bytes) {
         let Some((certified, leader_time)) = self.decode_small_bundle(&entry) else { return };
         let Some(memory) = self.in_memory_state.try_read() else { return };
-        let verified_certificates = self.verified_certificates.take(&certified.certificates);
+        let verified_certificates = self.verified_certificates.take_matching(&certified.certificates);
         if !verified_certificates.is_empty() {
             let computed_bundle = self.compute_in_memory(&memory, certified, leader_time, &verified_certificates);
             *self.precomputed_entry.lock() = Some(PrecomputedEntry {

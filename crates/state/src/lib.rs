@@ -84,7 +84,7 @@ pub use coverage::ArchiveConfirmation;
 use coverage::{CoverageRow, CoverageSettings};
 use evidence::EvidenceRetention;
 pub use evidence::ProofGap;
-pub use export::{ChunkEntry, ChunkList, StateExport, StateHashes, hash_state_part};
+pub use export::{ChunkLengthAndHash, ExportChunkList, StateExport, StateHashes, hash_state_part};
 pub use governance::CHANGES_PER_PAGE_MAX as SIGNED_CHANGES_MAX;
 use governance::{ChangeSource, Governance};
 pub use history::{HoldingsCursor, HoldingsPage, LogConsistencyProof};
@@ -95,10 +95,12 @@ pub use ledger::batch::{BatchRecord, BatchUpdate};
 use overlay::Overlay;
 pub use parts::StatePart;
 use policies::PolicyIndex;
-pub use policies::{PolicyCheckpoint, PolicySummary};
+pub use policies::{PolicySummary, PolicySummaryAtBatch};
 pub use prepared::PreparedBundle;
 pub use proposals::{OpenProposal, OpenProposals, PROPOSALS_PER_PAGE_MAX as PROPOSALS_MAX};
-pub use registry::{DiskRecord, DiskStartupHistory, Incarnation, NodeStart, Registry, RegistryUpdate, StaleDisk};
+pub use registry::{
+    DiskRecord, DiskRegistry, DiskRegistryUpdate, DiskStartupHistory, Incarnation, NodeStart, StaleDisk,
+};
 pub use restore_hold::{RestoreHold, RestoreHoldUpdate};
 use snapshot_point::FrozenChanges;
 pub use snapshot_point::SNAPSHOT_POINT_ENTRY;
@@ -330,7 +332,7 @@ struct MemoryState {
     /// rows are read most often, and would otherwise be read from disk.
     flushed_overlay: Option<FlushedOverlay>,
     /// A Bloom filter of the ids in the store's `Transactions` table.
-    stored_id_filter: Arc<KeyBloomFilter>,
+    transactions_bloom_filter: Arc<KeyBloomFilter>,
     policy_index: PolicyIndex,
     /// A version token for the in-memory layers of changes, used to detect stale cached reads. It is compared by
     /// pointer, and replaced whenever a layer is dropped from memory.
@@ -350,7 +352,7 @@ impl MemoryState {
             core_metadata: core,
             frozen_changes: None,
             flushed_overlay: None,
-            stored_id_filter: stored_ids,
+            transactions_bloom_filter: stored_ids,
             overlay_version: Arc::default(),
         })
     }
@@ -386,7 +388,7 @@ struct CoreMetadata {
     /// row, so that older binaries can still decode the main metadata row and report the protocol version that they
     /// need.
     #[borsh(skip)]
-    disk_registry: Option<Registry>,
+    disk_registry: Option<DiskRegistry>,
     /// Tracks how long payment and trade references are retained. Present from protocol version 7, and stored in a
     /// separate row.
     #[borsh(skip)]
@@ -567,7 +569,7 @@ impl LedgerState {
     /// Returns the memory used by the Bloom filter of stored ids, in bytes, and the percentage of the filter that is
     /// built.
     pub fn bloom_filter_bytes_and_percent_built(&self) -> (usize, usize) {
-        let filter = Arc::clone(&self.read_lock_memory_state().stored_id_filter);
+        let filter = Arc::clone(&self.read_lock_memory_state().transactions_bloom_filter);
         filter.memory_bytes_and_percent_built()
     }
 
@@ -662,7 +664,7 @@ impl LedgerState {
         }
         let unreadable_entry_fault = |source| StateFault::UnreadableEntry { log_entry_index: index, source };
         if let Some(update) =
-            RegistryUpdate::decode(bytes).filter(|_| self.newest_supported_protocol >= Protocol::REGISTRY)
+            DiskRegistryUpdate::decode(bytes).filter(|_| self.newest_supported_protocol >= Protocol::REGISTRY)
         {
             return Ok(self.update_disk_registry(&update.map_err(unreadable_entry_fault)?, &position));
         }
@@ -692,7 +694,8 @@ impl LedgerState {
     }
 
     fn apply_attestation(&self, bytes: Vec<u8>, position: Bytes) -> Result<AppliedEntry, StateFault> {
-        let admission = self.with_direct_view(|view| attestations::admit_attestation(&view, &self.identity, &bytes))?;
+        let admission =
+            self.with_direct_read_view(|view| attestations::admit_attestation(&view, &self.identity, &bytes))?;
         let mut memory = self.write_lock_memory_state();
         memory.advance_raft_position(&position);
         let result = admission.map(|admission| {

@@ -143,7 +143,9 @@ impl Overlay {
         self.was_owner_index_queried.store(true, Ordering::Relaxed);
         let owners = self.owner_index.get_or_init(|| {
             let mut owners = OwnerIndex::default();
-            self.unspent_changes.iter().for_each(|(id, change)| owners.add(&change.owner_row().0.holder(), id));
+            self.unspent_changes
+                .iter()
+                .for_each(|(id, change)| owners.add(&change.owner_key_and_is_unspent().0.holder(), id));
             owners
         });
         owners.changes_for(holder, &self.unspent_changes)
@@ -155,7 +157,7 @@ impl Overlay {
     pub(super) fn emit_owner_rows(unspent: &[(&OutputId, &UnspentChange)], emit: &mut dyn FnMut(&OwnerKey, bool)) {
         let mut by_owner: HashMap<OwnerPrefix, Vec<(&OutputId, bool)>> = HashMap::new();
         for (id, change) in unspent {
-            let (key, is_unspent) = change.owner_row();
+            let (key, is_unspent) = change.owner_key_and_is_unspent();
             by_owner.entry(*key.prefix()).or_default().push((*id, is_unspent));
         }
         let mut by_owner: Vec<_> = by_owner.into_iter().collect();

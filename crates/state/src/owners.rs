@@ -70,9 +70,11 @@ impl OwnerIndex {
         {
             let mut owner_changes = owner_changes.write();
             let unsorted_outputs = std::mem::take(&mut owner_changes.unindexed_output_ids);
-            owner_changes
-                .rows
-                .extend(unsorted_outputs.iter().filter_map(|output| unspent.get(output).map(UnspentChange::owner_row)));
+            owner_changes.rows.extend(
+                unsorted_outputs
+                    .iter()
+                    .filter_map(|output| unspent.get(output).map(UnspentChange::owner_key_and_is_unspent)),
+            );
         }
         // Reacquire the lock for reading. The changes are still sorted, because no output is added while the overlay
         // has readers.

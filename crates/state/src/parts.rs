@@ -83,12 +83,12 @@ impl StatePart {
                 prune::FIRST_STORED_BATCH_KEY | retained_references::FIRST_RETAINED_BATCH_KEY => return None,
                 _ if key.starts_with(EXPORT_CACHE_PREFIX) => return None,
                 RAFT_POSITION_ROW_KEY
-                | tables::REGISTRY_KEY
+                | tables::DISK_REGISTRY_KEY
                 | tables::LAST_RESTORE_KEY
                 | restore_hold::RESTORE_HOLD_KEY => Self::ClusterMetadata,
                 ATTESTATION_STATE_ROW_KEY | tables::EVIDENCE_RETENTION_KEY | tables::COVERAGE_KEY => Self::Proofs,
-                _ if proposals::is_index_key(key) => Self::Proposals,
-                _ if first_use::is_index_key(key) => Self::AssetFirstUseIndex,
+                _ if proposals::is_proposal_index_key(key) => Self::Proposals,
+                _ if first_use::is_first_use_index_key(key) => Self::AssetFirstUseIndex,
                 _ => Self::Ledger,
             },
             Table::Attestations => Self::Proofs,

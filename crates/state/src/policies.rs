@@ -25,7 +25,7 @@ use ledger::view::ViewFault;
 use ledger::{Hash, Head, LogTime, Party, Sequence};
 use storage::{KvChanges, StorageFault, Table};
 
-use super::query::{ReadKey, read_all};
+use super::query::{ReadKey, collect_without_short_circuit};
 use super::tables::{StateView, to_view_fault};
 use super::{CoreMetadata, LedgerState, MemoryState, StateFault};
 pub(super) use index::PolicyIndex;
@@ -271,14 +271,14 @@ impl PolicyView for StateView<'_> {
 
 /// The signing policy state of each requested party, with the ledger head and the key recovery clock at the time of the
 /// read.
-type PolicyLookupResult = (Vec<Option<Arc<PolicyState>>>, Head, RecoveryClock);
+type PolicyStatesAtHead = (Vec<Option<Arc<PolicyState>>>, Head, RecoveryClock);
 
 impl LedgerState {
     /// Returns the current signing policy state of each party, all read at the same head. A party without a policy
     /// costs only one in-memory lookup.
-    pub fn policies(&self, parties: &[Party]) -> Result<PolicyLookupResult, StateFault> {
+    pub fn policies(&self, parties: &[Party]) -> Result<PolicyStatesAtHead, StateFault> {
         self.query(|view| {
-            let states = read_all(parties.iter().map(|party| view.policy_state(party)))?;
+            let states = collect_without_short_circuit(parties.iter().map(|party| view.policy_state(party)))?;
             Ok((states, *view.memory.core_metadata.commitments.head(), view.recovery_clock()))
         })
     }
@@ -292,7 +292,9 @@ impl LedgerState {
     ) -> Result<Vec<PolicyRecord>, StateFault> {
         self.query(|view| {
             let newest = view.policy_state(party)?.map_or(0, |state| state.revision);
-            read_all((after_revision..newest).take(limit).map(|before| view.policy_record(party, before + 1)))
+            collect_without_short_circuit(
+                (after_revision..newest).take(limit).map(|before| view.policy_record(party, before + 1)),
+            )
         })
     }
 
@@ -333,23 +335,23 @@ impl LedgerState {
     }
 
     /// Returns the current signing policy summary for comparison with another replica, or `None` before protocol 11.
-    pub fn policy_checkpoint(&self) -> Option<PolicyCheckpoint> {
+    pub fn policy_summary_at_last_batch(&self) -> Option<PolicySummaryAtBatch> {
         let core = &self.read_lock_memory_state().core_metadata;
         let head = core.commitments.head();
-        core.policy_summary.map(|summary| PolicyCheckpoint { batch: head.batch, log_size: head.size, summary })
+        core.policy_summary.map(|summary| PolicySummaryAtBatch { batch: head.batch, log_size: head.size, summary })
     }
 }
 
 /// A replica's signing policy summary as of one batch. Replicas exchange it along with their heads to detect
 /// divergence, because heads do not cover signing policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct PolicyCheckpoint {
+pub struct PolicySummaryAtBatch {
     batch: u64,
     log_size: Sequence,
     summary: PolicySummary,
 }
 
-impl PolicyCheckpoint {
+impl PolicySummaryAtBatch {
     /// Describes how the signing policies of two replicas differ, if they do. The replicas may be at different batches,
     /// provided that each has applied the log up to the other's last policy change.
     #[must_use]

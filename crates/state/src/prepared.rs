@@ -16,7 +16,7 @@ use ledger::{AssetType, Hash, LogTime, Origin, OutputId, Party, RecordedOutcome,
 use storage::Table;
 
 use super::bundles::{BundleEffects, next_log_time};
-use super::query::read_all;
+use super::query::collect_without_short_circuit;
 use super::tables::StateView;
 use super::{AppliedEntry, LedgerState, StateFault, codec};
 
@@ -56,7 +56,11 @@ impl LedgerState {
         let LogPayload::Bundle(certified) = payload else { return None };
         let configuration = self.configuration();
         let admitted_bundle = self
-            .admit_bundle(&configuration, &certified, &self.verified_certificates.take(&certified.certificates))
+            .admit_bundle(
+                &configuration,
+                &certified,
+                &self.verified_certificates.take_matching(&certified.certificates),
+            )
             .ok()?;
         let decoded = DecodedBundle::decode(&admitted_bundle, threads, configuration.protocol);
         let prefetched_reads = self.prefetch(&decoded)?;
@@ -81,14 +85,15 @@ impl LedgerState {
                 uncached_parties,
                 claims,
                 ids,
-                Arc::clone(&view.memory.stored_id_filter),
+                Arc::clone(&view.memory.transactions_bloom_filter),
                 Arc::clone(&view.memory.overlay_version),
             ))
         });
         let (uncached_parties, claims, ids, filter, overlay_version) = in_memory.ok()?;
         // Read the parties' signing policies to warm the cache. The results are discarded, because a policy may change
         // before the bundle is applied.
-        self.query(|view| read_all(uncached_parties.iter().map(|party| view.policy_state(party)))).ok()?;
+        self.query(|view| collect_without_short_circuit(uncached_parties.iter().map(|party| view.policy_state(party))))
+            .ok()?;
         let (maybe_claimed, mut unclaimed): (Vec<_>, Vec<_>) =
             claims.into_iter().partition(|key| filter.may_contain(key.as_bytes()));
         let rows = self.stored_rows(Table::Transactions, maybe_claimed.iter().map(TermsId::as_bytes))?;
@@ -131,7 +136,7 @@ impl LedgerState {
             decoded_bundle: decoded,
             prefetched_reads: prefetched,
         } = prepared;
-        let effects_and_time = self.with_direct_view(|view| {
+        let effects_and_time = self.with_direct_read_view(|view| {
             let memory = view.memory;
             let is_outdated = configuration != memory.core_metadata.configuration
                 && !is_injected(InjectedBug::BundleNotRecheckedAfterValidatorChange);

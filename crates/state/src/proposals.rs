@@ -25,7 +25,7 @@ use storage::{KvChanges, KvStore, Table, WriteOptions};
 use super::codec;
 use super::overlay::Overlay;
 use super::proposed::find_allocation_terms;
-use super::query::{ReadKey, read_all};
+use super::query::{ReadKey, collect_without_short_circuit};
 use super::tables::{self, StateView};
 use super::unspent::UnspentChange;
 use super::{BatchRecord, StateFault};
@@ -39,7 +39,7 @@ const ROWS_PER_SCAN: usize = 4_096;
 
 const TERMS_INDEX_KEY_PREFIX: &[u8] = b"terms";
 const PARTY_INDEX_KEY_PREFIX: &[u8] = b"party";
-const INDEXED_BATCH_KEY: &[u8] = b"proposals";
+const LAST_INDEXED_BATCH_KEY: &[u8] = b"proposals";
 
 /// A proposed trade that is not yet settled or refunded: its terms and the allocations that fund it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +67,7 @@ fn build_key(parts: &[&[u8]]) -> Vec<u8> {
 
 /// Returns the proposal index keys for an allocation: the key of the row that stores its terms, and one key for each
 /// party to the terms.
-fn allocation_keys(output: &OutputId, terms: &Terms) -> (Vec<u8>, Vec<Vec<u8>>) {
+fn terms_and_party_index_keys(output: &OutputId, terms: &Terms) -> (Vec<u8>, Vec<Vec<u8>>) {
     let terms_id = terms.id();
     let party_key =
         |party: Party| build_key(&[PARTY_INDEX_KEY_PREFIX, party.as_bytes(), terms_id.as_bytes(), output.as_bytes()]);
@@ -78,8 +78,8 @@ fn allocation_keys(output: &OutputId, terms: &Terms) -> (Vec<u8>, Vec<Vec<u8>>) 
 }
 
 /// Returns whether a key of the `Meta` table belongs to the proposal index.
-pub(super) fn is_index_key(key: &[u8]) -> bool {
-    key.starts_with(TERMS_INDEX_KEY_PREFIX) || key.starts_with(PARTY_INDEX_KEY_PREFIX) || key == INDEXED_BATCH_KEY
+pub(super) fn is_proposal_index_key(key: &[u8]) -> bool {
+    key.starts_with(TERMS_INDEX_KEY_PREFIX) || key.starts_with(PARTY_INDEX_KEY_PREFIX) || key == LAST_INDEXED_BATCH_KEY
 }
 
 fn read_terms(row: &[u8]) -> Result<Terms, StateFault> {
@@ -118,7 +118,7 @@ impl ProposalChanges {
 
     fn add_allocations(&mut self, allocations: Vec<(LiveOutput, Arc<Terms>)>) {
         for (output, terms) in allocations {
-            let (terms_key, party_keys) = allocation_keys(&output.id, &terms);
+            let (terms_key, party_keys) = terms_and_party_index_keys(&output.id, &terms);
             self.rows.push((terms_key, Some(canonical_bytes(&*terms))));
             self.rows.extend(party_keys.into_iter().map(|key| (key, Some(Vec::new()))));
         }
@@ -141,7 +141,7 @@ impl ProposalChanges {
         for ((_, id), row) in allocations.iter().zip(found) {
             // Skip an allocation that has no index rows, because its terms were pruned before the index was built.
             if let Some(row) = row {
-                let (terms_keys, party_keys) = allocation_keys(id, &read_terms(&row)?);
+                let (terms_keys, party_keys) = terms_and_party_index_keys(id, &read_terms(&row)?);
                 self.rows.extend(party_keys.into_iter().chain([terms_keys]).map(|key| (key, None)));
             }
         }
@@ -155,7 +155,7 @@ impl ProposalChanges {
                 None => changes.delete(Table::Meta, key),
             }
         }
-        changes.put(Table::Meta, INDEXED_BATCH_KEY, &batch.to_be_bytes());
+        changes.put(Table::Meta, LAST_INDEXED_BATCH_KEY, &batch.to_be_bytes());
     }
 
     /// Size of the rows and their keys, in bytes.
@@ -166,7 +166,7 @@ impl ProposalChanges {
 
 /// Rebuilds the proposal index unless it is up to date as of `batch`, which must be the newest batch in the store.
 pub(super) fn rebuild_index_if_stale(kv: &dyn KvStore, batch: u64, limits: &Limits) -> Result<(), StateFault> {
-    let indexed_batch = kv.get(Table::Meta, INDEXED_BATCH_KEY)?.unwrap_or_else(|| Bytes::from_static(&[0; 8]));
+    let indexed_batch = kv.get(Table::Meta, LAST_INDEXED_BATCH_KEY)?.unwrap_or_else(|| Bytes::from_static(&[0; 8]));
     if *indexed_batch == batch.to_be_bytes() {
         return Ok(());
     }
@@ -252,7 +252,9 @@ impl StateView<'_> {
             // to be closed.
             (after, page) = (terms_ids.last().copied().or(after), page * 2);
             for proposal in
-                read_all(terms_ids.iter().map(|terms_id| self.open_proposal(terms_id, limits)))?.into_iter().flatten()
+                collect_without_short_circuit(terms_ids.iter().map(|terms_id| self.open_proposal(terms_id, limits)))?
+                    .into_iter()
+                    .flatten()
             {
                 if proposals.len() == limit {
                     return Ok(OpenProposals { proposals, head, has_more: true });
@@ -318,7 +320,7 @@ impl StateView<'_> {
             ))
         })?;
         allocation_ids.extend(stored);
-        let unspent = read_all(allocation_ids.iter().map(|output| self.unspent_output(output)))?;
+        let unspent = collect_without_short_circuit(allocation_ids.iter().map(|output| self.unspent_output(output)))?;
         let allocations: Vec<LiveOutput> = unspent.into_iter().flatten().take(ALLOCATIONS_PER_PROPOSAL_MAX).collect();
         Ok(terms.or(stored_terms).filter(|_| !allocations.is_empty()).map(|terms| OpenProposal { terms, allocations }))
     }

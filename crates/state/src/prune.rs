@@ -23,7 +23,7 @@ use super::{StateFault, attestations};
 pub(super) const FIRST_STORED_BATCH_KEY: &[u8] = b"first-stored-batch";
 /// The maximum number of attestation rows that one flush deletes. This is several times what a flush can add, so that
 /// pruning catches up.
-const DELETED_ROWS_MAX: usize = 40_000;
+const ATTESTATION_DELETIONS_PER_FLUSH_MAX: usize = 40_000;
 /// The history tables whose rows can outlive the retention period, because provers still need them as evidence (see
 /// [`super::evidence`]).
 pub(super) const EVIDENCE_TABLES: [Table; 3] = [Table::Batches, Table::Heads, Table::MerkleTiles];
@@ -38,7 +38,7 @@ impl PrunableRows {
         kv: &dyn KvStore,
         retention: attestations::AttestationRetention,
     ) -> Result<Self, StateFault> {
-        Ok(Self { attestation_keys: retention.prunable_keys(kv, DELETED_ROWS_MAX)? })
+        Ok(Self { attestation_keys: retention.prunable_keys(kv, ATTESTATION_DELETIONS_PER_FLUSH_MAX)? })
     }
 
     /// Adds the deletions to `changes`, and records `beginning` as the start of the retained history.

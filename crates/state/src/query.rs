@@ -116,7 +116,7 @@ impl<'a> StoreReader<'a> {
         if self.query_reads.is_none() {
             return Ok(self.kv.get_many(table, keys)?);
         }
-        read_all(keys.iter().map(|key| self.get(table, key)))
+        collect_without_short_circuit(keys.iter().map(|key| self.get(table, key)))
     }
 
     pub(super) fn scan(
@@ -134,7 +134,9 @@ impl<'a> StoreReader<'a> {
 
 /// Collects the results of independent reads without stopping at the first error, so that a single attempt at a query
 /// queues all the disk reads that it needs.
-pub(super) fn read_all<T>(reads: impl Iterator<Item = Result<T, StateFault>>) -> Result<Vec<T>, StateFault> {
+pub(super) fn collect_without_short_circuit<T>(
+    reads: impl Iterator<Item = Result<T, StateFault>>,
+) -> Result<Vec<T>, StateFault> {
     Vec::from_iter(reads).into_iter().collect()
 }
 
@@ -178,7 +180,7 @@ impl LedgerState {
     /// Calls `compute` with a view that reads the disk directly instead of deferring reads. This is used to compute a
     /// log entry's effects. Meanwhile, writers queue on `effect_computation_lock` rather than on the state lock, so
     /// readers are not blocked.
-    pub(super) fn with_direct_view<R>(&self, compute: impl FnOnce(StateView<'_>) -> R) -> R {
+    pub(super) fn with_direct_read_view<R>(&self, compute: impl FnOnce(StateView<'_>) -> R) -> R {
         let _computing = self.effect_computation_lock.lock();
         compute(StateView { store: StoreReader::direct(&*self.kv), memory: &self.read_lock_memory_state() })
     }

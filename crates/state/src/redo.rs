@@ -19,7 +19,7 @@ impl LedgerState {
             self.apply_configuration_change(change, ChangeSource::ReplayedBatch, log_time, position)?.head
                 == record.head
         } else if let Ok(admitted) = AdmittedBundle::recorded(&record.bundle, record.members(), &self.limits) {
-            let effects = self.with_direct_view(|view| {
+            let effects = self.with_direct_read_view(|view| {
                 self.compute_bundle_effects(&view, &view.memory.core_metadata, &Serial, &admitted, log_time)
             })?;
             let (result, _) = self.write_lock_memory_state().apply_bundle_effects(

@@ -21,7 +21,7 @@ use super::tables::{self, StateView};
 use super::{BatchRecord, CoreMetadata, LedgerState, StateFault, codec, proposals};
 
 /// The events of a transaction, and the head after its batch.
-type DecodedEvents = (Arc<[SettlementEvent]>, Head);
+type EventsAndHead = (Arc<[SettlementEvent]>, Head);
 
 /// The log position and batch of the transaction that settled a trade or committed a note (a payment reference or an
 /// asset description).
@@ -188,7 +188,7 @@ impl StateView<'_> {
             return Ok(retained_commit.transaction);
         }
         let transaction =
-            self.unpruned_batch(location.batch)?.and_then(|it| Some(it.record(location.sequence)?.transaction));
+            self.batch_if_still_stored(location.batch)?.and_then(|it| Some(it.record(location.sequence)?.transaction));
         transaction.ok_or(StateFault::UnreadableRow("transactions (terms)"))
     }
 
@@ -220,7 +220,7 @@ impl StateView<'_> {
         }
         // If the batch has been pruned, report the terms as not settled. A real settlement would have been handled
         // above, so this row must belong to a transaction id, which the same table also indexes.
-        let Some(batch) = self.unpruned_batch(location.batch)? else { return Ok(None) };
+        let Some(batch) = self.batch_if_still_stored(location.batch)? else { return Ok(None) };
         let (events, _) = self.decode_events(batch, location.sequence, *limits)?;
         let settlement_event =
             events.iter().find(|event| event.kind == EventKind::Settled && event.terms == Some(*terms));
@@ -277,7 +277,7 @@ impl StateView<'_> {
         transaction: TransactionId,
         sequence: Sequence,
         limits: &Limits,
-    ) -> Result<Option<DecodedEvents>, StateFault> {
+    ) -> Result<Option<EventsAndHead>, StateFault> {
         let mut recent = self.overlays().filter_map(|overlay| overlay.batch_containing(sequence));
         let batch = match recent.find(|batch| batch.record(sequence).is_some()) {
             Some(recent) => Some(recent),
@@ -287,7 +287,7 @@ impl StateView<'_> {
         };
         match batch {
             Some(batch) => self.decode_events(batch, sequence, *limits).map(Some),
-            None if retained_references::has_events(self.store, sequence)? => {
+            None if retained_references::has_retained_events(self.store, sequence)? => {
                 self.retained_events(transaction, sequence).map(Some)
             }
             None => Ok(None),
@@ -296,11 +296,12 @@ impl StateView<'_> {
 
     /// Returns the events of the transaction at this location, and the head after its batch. If the batch was pruned,
     /// events without references may be missing.
-    fn events_at_location(&self, location: CommitLocation, limits: &Limits) -> Result<DecodedEvents, StateFault> {
+    fn events_at_location(&self, location: CommitLocation, limits: &Limits) -> Result<EventsAndHead, StateFault> {
         if let Some(retained_commit) = location.pruned_commit_summary {
             return self.retained_events(retained_commit.transaction, location.sequence);
         }
-        let batch = self.unpruned_batch(location.batch)?.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
+        let batch =
+            self.batch_if_still_stored(location.batch)?.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
         self.decode_events(batch, location.sequence, *limits)
     }
 
@@ -309,13 +310,13 @@ impl StateView<'_> {
         batch: Arc<BatchRecord>,
         sequence: Sequence,
         limits: Limits,
-    ) -> Result<DecodedEvents, StateFault> {
+    ) -> Result<EventsAndHead, StateFault> {
         self.store.load(ReadKey::Events(sequence), move |_| {
             Ok((decode_transaction_events(&batch, sequence, &limits)?.into(), batch.head))
         })
     }
 
-    fn retained_events(&self, transaction: TransactionId, sequence: Sequence) -> Result<DecodedEvents, StateFault> {
+    fn retained_events(&self, transaction: TransactionId, sequence: Sequence) -> Result<EventsAndHead, StateFault> {
         let key = ReadKey::DerivedValue("remnant events", sequence.get().to_be_bytes().to_vec());
         self.store.load(key, move |kv| {
             retained_references::read_events(kv, transaction, sequence).map(|(events, head)| (events.into(), head))
@@ -323,8 +324,8 @@ impl StateView<'_> {
     }
 
     /// Returns a batch if this node still has it, even if it is older than the retained history.
-    pub(super) fn unpruned_batch(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
-        match self.recent_batch(number) {
+    pub(super) fn batch_if_still_stored(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
+        match self.batch_in_memory(number) {
             Some(recent) => Ok(Some(recent)),
             None => self.store.load(ReadKey::Batch(number), move |kv| {
                 kv.get(Table::Batches, &number.to_be_bytes())?

@@ -19,7 +19,7 @@ use seams::{Entropy, next_u64};
 
 use super::{AppliedEntry, EntryResult, LedgerState, StateFault};
 
-/// The prefix of a log entry that holds a [`RegistryUpdate`]: the protocol version, a zero log time, and the first tag
+/// The prefix of a log entry that holds a [`DiskRegistryUpdate`]: the protocol version, a zero log time, and the first tag
 /// that [`ledger::entry::LogPayload`] does not use.
 const LOG_ENTRY_PREFIX: [u8; 10] = [Protocol::REGISTRY.number(), 0, 0, 0, 0, 0, 0, 0, 0, 3];
 
@@ -127,7 +127,7 @@ impl DiskRecord {
 /// The replicated record of a cluster's incarnation (its unique random id) and of its members' disks, used to detect
 /// rolled-back disks.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Registry {
+pub struct DiskRegistry {
     /// The random id that the cluster received when it was formed or last restored.
     pub incarnation: Incarnation,
     /// The first batch that was sequenced after the cluster received its current incarnation id.
@@ -138,7 +138,7 @@ pub struct Registry {
 
 /// A log entry in which the leader reports the state of the members' disks.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct RegistryUpdate {
+pub struct DiskRegistryUpdate {
     /// A random incarnation id, which the cluster adopts if it has no such id yet.
     pub incarnation: Incarnation,
     /// The state of each member's disk, by node id: its history of process starts, and the number of log entries that
@@ -146,7 +146,7 @@ pub struct RegistryUpdate {
     pub disk_history_and_log_end_by_node: BTreeMap<u64, (DiskStartupHistory, u64)>,
 }
 
-impl RegistryUpdate {
+impl DiskRegistryUpdate {
     /// Encodes the update as a log entry.
     pub fn encode(&self) -> Bytes {
         let mut bytes = LOG_ENTRY_PREFIX.to_vec();
@@ -160,7 +160,7 @@ impl RegistryUpdate {
     }
 }
 
-impl Registry {
+impl DiskRegistry {
     fn new(incarnation: Incarnation, last_batch: u64) -> Self {
         Self { incarnation, first_batch: last_batch + 1, disks_by_node: BTreeMap::new() }
     }
@@ -189,7 +189,7 @@ impl Registry {
 impl LedgerState {
     /// Returns the registry of the cluster's incarnation and its members' disks. Returns `None` before protocol 6, and
     /// until the first registry update is applied.
-    pub fn disk_registry(&self) -> Option<Registry> {
+    pub fn disk_registry(&self) -> Option<DiskRegistry> {
         self.read_lock_memory_state().core_metadata.disk_registry.clone()
     }
 
@@ -220,19 +220,21 @@ impl LedgerState {
             && !is_injected(InjectedBug::IncarnationReused)
         {
             memory.core_metadata.disk_registry =
-                Some(Registry::new(incarnation, memory.core_metadata.commitments.head().batch));
+                Some(DiskRegistry::new(incarnation, memory.core_metadata.commitments.head().batch));
         }
         drop(memory);
         self.flush()
     }
 
-    pub(super) fn update_disk_registry(&self, update: &RegistryUpdate, position: &Bytes) -> AppliedEntry {
+    pub(super) fn update_disk_registry(&self, update: &DiskRegistryUpdate, position: &Bytes) -> AppliedEntry {
         let mut memory = self.write_lock_memory_state();
         memory.advance_raft_position(position);
         let head = *memory.core_metadata.commitments.head();
         if memory.core_metadata.configuration.protocol >= Protocol::REGISTRY {
-            let registry =
-                memory.core_metadata.disk_registry.get_or_insert_with(|| Registry::new(update.incarnation, head.batch));
+            let registry = memory
+                .core_metadata
+                .disk_registry
+                .get_or_insert_with(|| DiskRegistry::new(update.incarnation, head.batch));
             for (node, (disk, log_end)) in &update.disk_history_and_log_end_by_node {
                 registry.register(*node, disk, *log_end);
             }
@@ -283,7 +285,7 @@ mod tests {
 
     #[test]
     fn only_the_first_of_two_cloned_disks_is_registered() {
-        let mut registry = Registry::new(Incarnation([7; 16]), 0);
+        let mut registry = DiskRegistry::new(Incarnation([7; 16]), 0);
         for (starts, log_end) in [("1a", 10), ("1a 2b", 8), ("1a 2c", 30), ("1a", 40)] {
             registry.register(3, &disk_lineage(starts, 10), log_end);
         }
@@ -295,7 +297,7 @@ mod tests {
 
     #[test]
     fn the_encoding_of_an_update_is_fixed() {
-        let update = RegistryUpdate {
+        let update = DiskRegistryUpdate {
             incarnation: Incarnation([7; 16]),
             disk_history_and_log_end_by_node: [(3, (disk_lineage("1a 2b", 9), 10))].into(),
         };
@@ -303,6 +305,6 @@ mod tests {
                       01000000 0100000000000000 6100000000000000 0200000000000000 6200000000000000 \
                       0900000000000000 0a00000000000000";
         assert_eq!(hex::encode(update.encode()), golden.replace(' ', ""));
-        assert_eq!(RegistryUpdate::decode(&update.encode()).and_then(Result::ok), Some(update));
+        assert_eq!(DiskRegistryUpdate::decode(&update.encode()).and_then(Result::ok), Some(update));
     }
 }

@@ -114,7 +114,8 @@ impl RetainedReferences {
             Self::resume_from(state.kv.get(Table::Meta, FIRST_RETAINED_BATCH_KEY)?.as_deref(), references_start)?;
         let (mut bytes, bytes_max) = (0, 2 * written_bytes + state.flush_thresholds.bytes / 2);
         while retained_references.next_batch_to_extract.batch < history_start.batch && bytes <= bytes_max {
-            let batch = state.query(|view| view.unpruned_batch(retained_references.next_batch_to_extract.batch))?;
+            let batch =
+                state.query(|view| view.batch_if_still_stored(retained_references.next_batch_to_extract.batch))?;
             let batch = batch.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
             let references = state.read_lock_memory_state().core_metadata.reference_retention.clone();
             let settled_at =
@@ -234,7 +235,7 @@ pub(super) const fn is_refund(event: &SettlementEvent) -> bool {
 }
 
 /// Returns whether any event of the transaction at `sequence` was retained from its pruned batch.
-pub(super) fn has_events(store: StoreReader<'_>, sequence: Sequence) -> Result<bool, StateFault> {
+pub(super) fn has_retained_events(store: StoreReader<'_>, sequence: Sequence) -> Result<bool, StateFault> {
     Ok(!store.scan(Table::Transactions, &row_key(EVENT_PREFIX, sequence), &[], 1)?.is_empty())
 }
 

@@ -16,7 +16,7 @@ use super::{CoreMetadata, LedgerState, MemoryState, StateExport, StateFault, Sta
 /// protocol version, a zero log time, and a unique tag.
 pub const SNAPSHOT_POINT_ENTRY: &[u8] = &[Protocol::GOVERNORS.number(), 0, 0, 0, 0, 0, 0, 0, 0, 4];
 /// The number of state exports retained, so that a node can finish reading one while other nodes request newer ones.
-const EXPORTS_MAX: usize = 3;
+const RETAINED_EXPORTS_MAX: usize = 3;
 
 /// In-memory changes that are frozen for a flush, with the ledger metadata as of their last log entry.
 #[derive(Debug)]
@@ -110,7 +110,7 @@ impl LedgerState {
     pub(super) fn retain_export(&self, export: StateExport) {
         let mut exports = self.retained_exports.lock();
         exports.push_back(Arc::new(export));
-        let oldest = (exports.len() > EXPORTS_MAX).then(|| exports.pop_front());
+        let oldest = (exports.len() > RETAINED_EXPORTS_MAX).then(|| exports.pop_front());
         // Release the lock before dropping the oldest export, because removing its files is slow.
         drop(exports);
         drop(oldest);

@@ -26,14 +26,14 @@ use super::query::StoreReader;
 use super::references::CommitLocation;
 use super::unspent::UnspentChange;
 use super::{
-    BatchRecord, CoreMetadata, FlushedOverlay, Governance, MemoryState, Registry, StateFault, assets, governance,
+    BatchRecord, CoreMetadata, DiskRegistry, FlushedOverlay, Governance, MemoryState, StateFault, assets, governance,
     policies, restore_hold,
 };
 
 /// The `Meta` key of the core row, which holds the ledger-wide metadata.
 pub(super) const CORE_METADATA_KEY: &[u8] = b"core";
 /// The `Meta` key of the registry, which records the cluster's incarnation and its members' disks.
-pub(super) const REGISTRY_KEY: &[u8] = b"registry";
+pub(super) const DISK_REGISTRY_KEY: &[u8] = b"registry";
 /// The key in the `Meta` table of the row that tracks how long payment and trade references are retained.
 const REFERENCE_RETENTION_KEY: &[u8] = b"references";
 /// The `Meta` key of the settings that the governors signed most recently.
@@ -67,7 +67,7 @@ pub(super) fn read_core_metadata_with(
         return Ok(CoreMetadata::genesis(identity));
     };
     let mut core = CoreMetadata::decode(&row).ok_or(StateFault::UnreadableRow("meta/core"))?;
-    let registry = meta(REGISTRY_KEY)?.map(|row| Registry::try_from_slice(&row));
+    let registry = meta(DISK_REGISTRY_KEY)?.map(|row| DiskRegistry::try_from_slice(&row));
     core.disk_registry = registry.transpose().map_err(|_reason| StateFault::UnreadableRow("meta/registry"))?;
     if (Protocol::REFERENCES..=Protocol::NEWEST).contains(&core.configuration.protocol) {
         let references = meta(REFERENCE_RETENTION_KEY)?.and_then(|row| ReferenceMemory::try_from_slice(&row).ok());
@@ -212,7 +212,7 @@ pub(super) fn emit_overlay_rows(overlay: &Overlay, core: &CoreMetadata, changes:
     }
     encode(&|row| core.encode_into(row), changes, Table::Meta, CORE_METADATA_KEY);
     if let Some(registry) = &core.disk_registry {
-        encode(&|row| append_canonical_bytes(row, registry), changes, Table::Meta, REGISTRY_KEY);
+        encode(&|row| append_canonical_bytes(row, registry), changes, Table::Meta, DISK_REGISTRY_KEY);
     }
     if let Some(references) = &core.reference_retention {
         encode(&|row| append_canonical_bytes(row, references), changes, Table::Meta, REFERENCE_RETENTION_KEY);
@@ -359,7 +359,11 @@ impl StateView<'_> {
     /// Reads the row with this id from the `Transactions` table on disk. The id may identify a transaction, a set of
     /// terms or a note.
     pub(super) fn stored_transaction_row(&self, id: &[u8; 32]) -> Result<Option<Bytes>, StateFault> {
-        if self.memory.stored_id_filter.may_contain(id) { self.store.get(Table::Transactions, id) } else { Ok(None) }
+        if self.memory.transactions_bloom_filter.may_contain(id) {
+            self.store.get(Table::Transactions, id)
+        } else {
+            Ok(None)
+        }
     }
 
     /// Checks whether any of the given terms have already settled. Each terms id is paired with the log position from
@@ -374,7 +378,9 @@ impl StateView<'_> {
         for (terms_id, since) in terms {
             match self.commit_location_in_memory(terms_id) {
                 Some(location) => found.push((terms_id, since, location)),
-                None if *since < in_memory_from && self.memory.stored_id_filter.may_contain(terms_id.as_bytes()) => {
+                None if *since < in_memory_from
+                    && self.memory.transactions_bloom_filter.may_contain(terms_id.as_bytes()) =>
+                {
                     on_disk.push((terms_id, since));
                 }
                 None => {}
@@ -408,7 +414,7 @@ impl StateView<'_> {
     }
 
     pub(super) fn batch(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
-        if number < self.history_start().batch { Ok(None) } else { self.unpruned_batch(number) }
+        if number < self.history_start().batch { Ok(None) } else { self.batch_if_still_stored(number) }
     }
 
     /// Checks that a batch is not pruned.
@@ -430,7 +436,7 @@ impl StateView<'_> {
     }
 
     /// Returns the batch with this number if it is still in memory.
-    pub(super) fn recent_batch(&self, number: u64) -> Option<Arc<BatchRecord>> {
+    pub(super) fn batch_in_memory(&self, number: u64) -> Option<Arc<BatchRecord>> {
         self.overlays().find_map(|overlay| overlay.batches.get(&number)).map(Arc::clone)
     }
 
@@ -441,7 +447,7 @@ impl StateView<'_> {
 
     /// Returns the Merkle root of the log at `size` without reading the disk. Returns `None` unless `size` is zero or
     /// the end of a retained batch whose head is in memory.
-    pub(super) fn recent_log_root(&self, size: Sequence) -> Option<Hash> {
+    pub(super) fn log_root_in_memory(&self, size: Sequence) -> Option<Hash> {
         if size == Sequence::default() {
             return Some(ledger::merkle::empty_root());
         }
@@ -614,7 +620,7 @@ impl LedgerView for StateView<'_> {
         };
         let outcome = match row {
             Some(row) => codec::read_outcome(&row),
-            None => self.recent_batch(number).and_then(|batch| Some(batch.record(sequence)?.outcome.clone())),
+            None => self.batch_in_memory(number).and_then(|batch| Some(batch.record(sequence)?.outcome.clone())),
         };
         outcome
             .map(|outcome| Some((sequence, outcome)))
@@ -633,7 +639,7 @@ impl LedgerView for StateView<'_> {
     }
 
     fn log_root_at(&self, size: Sequence) -> Result<Option<Hash>, ViewFault> {
-        if let Some(root) = self.recent_log_root(size) {
+        if let Some(root) = self.log_root_in_memory(size) {
             return Ok(Some(root));
         }
         let found = self.first_head_at_or_after(size).map_err(to_view_fault)?;

@@ -15,7 +15,7 @@ pub(super) enum UnspentChange {
 
 impl UnspentChange {
     /// Returns the output's key in the `Owners` table, and whether the output is unspent.
-    pub(super) fn owner_row(&self) -> (OwnerKey, bool) {
+    pub(super) fn owner_key_and_is_unspent(&self) -> (OwnerKey, bool) {
         match self {
             Self::Created(output) => (OwnerKey::from_output(output), true),
             Self::Consumed(owner) => (**owner, false),

@@ -14,14 +14,14 @@ use super::LedgerState;
 
 /// The capacity of the cache. The oldest certificates are evicted beyond this number, because some bundles are never
 /// sequenced. Gateways have only a few bundles in flight.
-const CERTIFICATES_MAX: usize = 256;
+const CACHED_CERTIFICATES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct VerifiedCertificates(Mutex<VecDeque<Certificate>>);
 
 impl VerifiedCertificates {
     /// Returns the given certificates that are in the cache, and removes them from the cache.
-    pub(super) fn take(&self, certificates: &[Certificate]) -> Vec<Certificate> {
+    pub(super) fn take_matching(&self, certificates: &[Certificate]) -> Vec<Certificate> {
         let mut cache = self.0.lock();
         let take = |certificate| {
             let position = cache.iter().position(|cache| cache == certificate)?;
@@ -33,7 +33,7 @@ impl VerifiedCertificates {
     pub(super) fn add(&self, certificates: &[Certificate]) {
         let mut cache = self.0.lock();
         cache.extend(certificates.iter().cloned());
-        let excess = cache.len().saturating_sub(CERTIFICATES_MAX);
+        let excess = cache.len().saturating_sub(CACHED_CERTIFICATES_MAX);
         cache.drain(..excess);
     }
 }
@@ -78,10 +78,10 @@ mod tests {
         let certify = |epoch| {
             Attested { bundle: BundleDigest::of(b""), verdicts: VerdictBitmap::of(&[true]), epoch }.certify(&key)
         };
-        let all: Vec<Certificate> = (0..).map(certify).take(CERTIFICATES_MAX + 2).collect();
+        let all: Vec<Certificate> = (0..).map(certify).take(CACHED_CERTIFICATES_MAX + 2).collect();
         let verified = VerifiedCertificates::default();
-        verified.add(&all[..=CERTIFICATES_MAX]);
-        assert_eq!(verified.take(&all), all[1..=CERTIFICATES_MAX]);
-        assert_eq!(verified.take(&all), []);
+        verified.add(&all[..=CACHED_CERTIFICATES_MAX]);
+        assert_eq!(verified.take_matching(&all), all[1..=CACHED_CERTIFICATES_MAX]);
+        assert_eq!(verified.take_matching(&all), []);
     }
 }

@@ -78,9 +78,12 @@ impl LockedDirectory {
 
     /// Checks the format and identity files, which the next start requires. Returns a message with a remedy for each
     /// faulty file.
-    pub(crate) fn verify_startup_files(&self) -> Vec<String> {
+    pub(crate) fn startup_file_problems(&self) -> Vec<String> {
         let files = [(FORMAT_FILE, self.format.as_bytes()), (IDENTITY_FILE, self.identity.as_slice())];
-        files.into_iter().filter_map(|(name, expected)| verify_file(&self.path.join(name), expected)).collect()
+        files
+            .into_iter()
+            .filter_map(|(name, expected)| describe_file_problem(&self.path.join(name), expected))
+            .collect()
     }
 
     /// Returns whether the directory is new, or its initialisation never finished.
@@ -107,7 +110,7 @@ pub fn stored_identity(path: &Path) -> Result<Option<Vec<u8>>, StorageFault> {
 
 /// Checks that a small file has the `expected` content. If it does not, returns a message that describes the problem
 /// and its remedy.
-pub(crate) fn verify_file(file: &Path, expected: &[u8]) -> Option<String> {
+pub(crate) fn describe_file_problem(file: &Path, expected: &[u8]) -> Option<String> {
     let cause = match crate::uncached::read(file, 0, expected.len() + 1) {
         Ok(found) if found == expected => return None,
         Ok(_) => "is corrupt".to_owned(),

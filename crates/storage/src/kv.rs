@@ -92,7 +92,7 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault>;
 
     /// Checks the small files that are read only when the store is opened. Describes each faulty file and its remedy.
-    fn verify_startup_files(&self) -> Vec<String> {
+    fn startup_file_problems(&self) -> Vec<String> {
         Vec::new()
     }
 
@@ -267,16 +267,16 @@ impl Debug for RowExpiry {
 pub struct WriteOptions<'a> {
     /// Expected size of all keys and values, in bytes.
     pub estimated_bytes: usize,
-    /// A callback that runs between the chunks of a large write. It may sleep to yield the CPU if no caller is waiting
+    /// A callback that runs between the write batches of a large write. It may sleep to yield the CPU if no caller is waiting
     /// for the write.
-    pub pause_between_chunks: &'a dyn Fn(WriteProgress),
+    pub pause_between_write_batches: &'a dyn Fn(WriteProgress),
 }
 
-/// The progress of a large write, reported after each chunk of rows.
+/// The progress of a large write, reported after each write batch.
 #[derive(Debug, Clone, Copy)]
 pub struct WriteProgress {
-    /// The time taken to write the latest chunk of rows.
-    pub chunk_duration: Duration,
+    /// The time taken by the latest write batch.
+    pub write_batch_duration: Duration,
     /// The total size of the keys and values written so far, in bytes.
     pub written_bytes: usize,
 }
@@ -290,7 +290,7 @@ impl Debug for WriteOptions<'_> {
 impl Default for WriteOptions<'_> {
     /// Returns the options for a small write that never pauses.
     fn default() -> Self {
-        Self { estimated_bytes: 0, pause_between_chunks: &|_| {} }
+        Self { estimated_bytes: 0, pause_between_write_batches: &|_| {} }
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn limit_writes(options: &mut rocksdb::Options, path: &Path, bytes_pe
     }
 }
 
-fn has_free_space(directory: &Path) -> bool {
+fn has_free_space_for_pacing(directory: &Path) -> bool {
     rustix::fs::statvfs(directory)
         .is_ok_and(|stats| stats.f_bavail.saturating_mul(stats.f_frsize) >= PACING_FREE_DISK_BYTES_MIN)
 }

@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use seams::saturating;
 
-const TAG_BYTES: usize = 8;
+const LOG_INDEX_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
 /// The size of the index and checksum that [`encode_with_checksum`] adds to a payload, in bytes.
-pub const RECORD_HEADER_BYTES: usize = TAG_BYTES + CHECKSUM_BYTES;
+pub const RECORD_HEADER_BYTES: usize = LOG_INDEX_BYTES + CHECKSUM_BYTES;
 
 /// The way in which a stored log record is corrupt, as detected by [`verify_and_decode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -64,7 +64,7 @@ pub(crate) fn payload_bytes(record_bytes: u32) -> usize {
 /// The frame is truncated, fails its checksum or has another tag.
 pub fn verify_and_decode(tag: u64, encoded_record: &Bytes) -> Result<Bytes, RecordCorruption> {
     let short = RecordCorruption::Truncated { length: encoded_record.len() };
-    let (stored_tag, rest) = encoded_record.split_first_chunk::<TAG_BYTES>().ok_or(short)?;
+    let (stored_tag, rest) = encoded_record.split_first_chunk::<LOG_INDEX_BYTES>().ok_or(short)?;
     let (stored, payload) = rest.split_first_chunk::<CHECKSUM_BYTES>().ok_or(short)?;
     let (stored, computed) = (u32::from_be_bytes(*stored), checksum(stored_tag, payload));
     if stored != computed {
@@ -77,7 +77,7 @@ pub fn verify_and_decode(tag: u64, encoded_record: &Bytes) -> Result<Bytes, Reco
     Ok(encoded_record.slice(RECORD_HEADER_BYTES..))
 }
 
-fn checksum(tag: &[u8; TAG_BYTES], payload: &[u8]) -> u32 {
+fn checksum(tag: &[u8; LOG_INDEX_BYTES], payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(tag);
     hasher.update(payload);

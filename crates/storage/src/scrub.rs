@@ -44,7 +44,7 @@ pub struct ScrubItem {
     pub size_bytes: u64,
     /// A function that verifies about one more megabyte of the item on each call. It blocks, and must not be called
     /// after an error or the last step.
-    pub verify_next_chunk: Box<dyn FnMut() -> Result<ScrubStep, StorageFault> + Send>,
+    pub verify_next_bytes: Box<dyn FnMut() -> Result<ScrubStep, StorageFault> + Send>,
 }
 
 impl ScrubItem {
@@ -53,7 +53,7 @@ impl ScrubItem {
     /// # Errors
     /// [`StorageFault::Corruption`], or the reason why the item could not be checked.
     pub fn verify(mut self) -> Result<(), StorageFault> {
-        while !(self.verify_next_chunk)()?.is_last {}
+        while !(self.verify_next_bytes)()?.is_last {}
         Ok(())
     }
 }

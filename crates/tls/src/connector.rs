@@ -172,7 +172,7 @@ impl Connector {
 
     /// The role of the server that the latest connection reached.
     #[must_use]
-    pub fn server_role(&self) -> Option<Role> {
+    pub fn last_server_role(&self) -> Option<Role> {
         *self.last_server_role.lock()
     }
 

@@ -97,7 +97,7 @@ impl Dialler {
 
     /// Moves the most recently used IP address to the end of the host's address list, so that new connections try the
     /// other addresses first.
-    pub fn demote_address(&self) {
+    pub fn demote_last_dialled_address(&self) {
         if let Some(latest) = &*self.last_dialled_address.lock() {
             latest.host_resolver.demote(latest.address);
         }

@@ -13,7 +13,7 @@ use x509_cert::der::Decode;
 pub(crate) struct ChainExpiry {
     pub(crate) expires_at: UnixTime,
     /// The subject of the CA certificate that expires first, or `None` if the leaf certificate expires first.
-    pub(crate) ca_subject: Option<String>,
+    pub(crate) first_expiring_ca_subject: Option<String>,
 }
 
 impl ChainExpiry {
@@ -26,7 +26,7 @@ impl ChainExpiry {
         authorities: &[CertificateDer<'static>],
         verifies: impl Fn(&RootCertStore, UnixTime) -> bool,
     ) -> Self {
-        let leaf = Self { expires_at: leaf_expiry, ca_subject: None };
+        let leaf = Self { expires_at: leaf_expiry, first_expiring_ca_subject: None };
         let is_valid_until = |expiry: &Self| {
             let unexpired_roots = authorities
                 .iter()
@@ -51,6 +51,6 @@ impl ChainExpiry {
     fn from_authority(authority: &CertificateDer<'_>) -> Option<Self> {
         let fields = Certificate::from_der(authority).ok()?.tbs_certificate;
         let expires_at = UnixTime::since_unix_epoch(fields.validity.not_after.to_unix_duration());
-        Some(Self { expires_at, ca_subject: Some(fields.subject.to_string()) })
+        Some(Self { expires_at, first_expiring_ca_subject: Some(fields.subject.to_string()) })
     }
 }

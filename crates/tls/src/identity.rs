@@ -117,7 +117,7 @@ impl Identity {
     /// this process's own certificate expires first.
     #[must_use]
     pub fn expiring_authority(&self) -> Option<String> {
-        self.configs().chain_expiry.as_ref()?.ca_subject.clone()
+        self.configs().chain_expiry.as_ref()?.first_expiring_ca_subject.clone()
     }
 
     /// Returns the number of successful certificate reloads and the number of failed reloads.
@@ -190,7 +190,9 @@ impl Identity {
     }
 
     fn warn_of_expiry(&self) {
-        let Some(ChainExpiry { expires_at: until, ca_subject: authority }) = self.configs().chain_expiry.clone() else {
+        let Some(ChainExpiry { expires_at: until, first_expiring_ca_subject: authority }) =
+            self.configs().chain_expiry.clone()
+        else {
             return;
         };
         let remaining = Duration::from_secs(until.as_secs().saturating_sub(UnixTime::now().as_secs()));

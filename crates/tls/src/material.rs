@@ -104,7 +104,7 @@ impl TlsConfigs {
         let chain = parse_certificates(certificate, &own_files.certificate)?;
         let key =
             PrivateKeyDer::from_pem_slice(key).map_err(|_secret| TlsFault::NoKey { path: own_files.key.clone() })?;
-        let verifier = CertificateVerifier {
+        let verifier = OwnCertificateVerifier {
             chain: &chain,
             roots: &roots,
             algorithms: &provider.signature_verification_algorithms,
@@ -113,7 +113,7 @@ impl TlsConfigs {
         let authorities = parse_certificates(&contents.ca_certificates, &files.authority)?;
         let expires =
             ChainExpiry::from_chain(leaf_expiry, chain.get(1..).unwrap_or_default(), &authorities, |roots, at| {
-                CertificateVerifier { roots, ..verifier }.verify(at, KeyUsage::client_auth()).is_ok()
+                OwnCertificateVerifier { roots, ..verifier }.verify(at, KeyUsage::client_auth()).is_ok()
             });
         let role = chain.first().and_then(Role::of_certificate);
         if let Some(expected) = server_role.filter(|expected| role != Some(*expected)) {
@@ -164,13 +164,13 @@ fn parse_roots(text: &[u8], path: &Path) -> Result<RootCertStore, TlsFault> {
 }
 
 /// Checks whether peers will accept this process's certificate.
-struct CertificateVerifier<'a> {
+struct OwnCertificateVerifier<'a> {
     chain: &'a [CertificateDer<'static>],
     roots: &'a RootCertStore,
     algorithms: &'a WebPkiSupportedAlgorithms,
 }
 
-impl CertificateVerifier<'_> {
+impl OwnCertificateVerifier<'_> {
     /// Verifies the certificate, and returns its expiry time.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
     fn verify_and_read_expiry(
@@ -221,8 +221,10 @@ fn client_configs(
 ) -> Result<(Arc<ClientConfig>, Arc<ClientConfig>), Error> {
     let by_name = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider)).build();
     let by_name = by_name.map_err(|error| Error::General(error.to_string()))?;
-    let by_role =
-        Arc::new(ChainVerifier { roots: Arc::clone(roots), algorithms: provider.signature_verification_algorithms });
+    let by_role = Arc::new(HostNameIgnoringVerifier {
+        roots: Arc::clone(roots),
+        algorithms: provider.signature_verification_algorithms,
+    });
     Ok((client_config(provider, by_name, chain_and_key)?, client_config(provider, by_role, chain_and_key)?))
 }
 
@@ -271,12 +273,12 @@ pub(crate) fn with_grpc_alpn(config: &Arc<ClientConfig>) -> Arc<ClientConfig> {
 /// Verifies that the cluster's CA issued a server's certificate, and ignores the host name. The caller has to check the
 /// role.
 #[derive(Debug)]
-struct ChainVerifier {
+struct HostNameIgnoringVerifier {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for ChainVerifier {
+impl ServerCertVerifier for HostNameIgnoringVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -27,7 +27,7 @@ const CACHED_HOSTS_MAX: usize = 1_024;
 /// How long a DNS lookup result is reused, so that retries do not flood the name server.
 const LOOKUP_RESULT_TTL: Duration = Duration::from_millis(100);
 /// The pause before a failed DNS lookup is retried, while a connection still uses one of the host's old addresses.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const FAILED_LOOKUP_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a lookup may take before the previous addresses are used (the Resolution Delay of RFC 8305).
 const CACHED_ADDRESS_FALLBACK_DELAY: Duration = Duration::from_millis(50);
 /// A DNS lookup that takes at least this long is reported as slow. Equals the shortest timeout that `resolv.conf`
@@ -225,9 +225,9 @@ impl HostResolver {
         self.state.borrow().latest_lookup.as_ref().is_some_and(|latest| latest.error.is_some())
     }
 
-    /// Starts a new DNS lookup if the last lookup failed at least [`RETRY_PAUSE`] ago.
+    /// Starts a new DNS lookup if the last lookup failed at least [`FAILED_LOOKUP_RETRY_PAUSE`] ago.
     pub(crate) fn retry_failed_lookup(self: &Arc<Self>) {
-        let is_due = |latest: &FinishedLookup| latest.error.is_some() && latest.age() >= RETRY_PAUSE;
+        let is_due = |latest: &FinishedLookup| latest.error.is_some() && latest.age() >= FAILED_LOOKUP_RETRY_PAUSE;
         let must_retry = self.state.borrow().latest_lookup.as_ref().is_some_and(is_due);
         if must_retry {
             self.start_lookup();

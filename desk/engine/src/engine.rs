@@ -34,12 +34,12 @@ use crate::settle::daily_totals::DailyTotals;
 use crate::settle::decimals::DecimalsGuard;
 use crate::settle::direct::DirectTransactionSender;
 use crate::settle::dry_run::DryRunService;
-use crate::settle::gate::SettlementGate;
 use crate::settle::proposals::ProposalService;
 use crate::settle::recovery::StartupRecovery;
 use crate::settle::resolver::Resolver;
 use crate::settle::settler::{Committer, Settler};
 use crate::settle::signing::ExternalSigning;
+use crate::settle::stop_enforcer::SettlementStopEnforcer;
 use crate::settle::strategies::{ContentionStrategies, ContentionStrategySettings};
 
 /// The configuration for opening an [`Engine`].
@@ -81,7 +81,7 @@ pub struct Engine {
     trade_file_service: TradeFileService,
     event_reader: JournalReader,
     proof_archiver: ProofArchiver,
-    recovery: StartupRecovery,
+    startup_recovery: StartupRecovery,
     /// Whether the engine has caught up with the ledger since it started.
     has_started: watch::Sender<bool>,
     shutdown_token: CancellationToken,
@@ -133,14 +133,15 @@ impl Engine {
         let presenter = SettlementPresenter::new(&client, &names, &assets, &warnings);
         let lookup = SettlementLookup::new(&client, &journal, &names, &follower, &warnings);
         let controls = ControlLog::new(&client, &names, &journal, &follower, &lookup, &calendar);
-        let gate = SettlementGate::new(rules, &controls, &lookup, DailyTotals::new(&journal, &calendar));
+        let stop_enforcer =
+            SettlementStopEnforcer::new(rules, &controls, &lookup, DailyTotals::new(&journal, &calendar));
         let resolver = Resolver::new(&names, &assets, ReferenceResolver::new(&journal, &lookup));
         let direct_sender = DirectTransactionSender::new(&client, &outbox, &names, &assets, &follower);
         let proposals = ProposalService::new(&client, &journal, &names, &follower, &lookup, &direct_sender, &presenter);
         let committer =
             Committer::new(&journal, &follower, &lookup, &proposals, &strategies, &direct_sender, &presenter);
         let decimals = DecimalsGuard::new(&client, &names, &assets, &resolver, &lookup, &presenter);
-        let settler = Settler::new(&client, &names, &decimals, &gate, committer, &presenter, &recent_activity);
+        let settler = Settler::new(&client, &names, &decimals, &stop_enforcer, committer, &presenter, &recent_activity);
         let spool = Spool::new(&client, &disk, directory.clone());
         let planner = LinePlanner::new(&names, &assets, &resolver, &presenter);
         let matcher = TradeMatcher::new(
@@ -159,7 +160,7 @@ impl Engine {
             names: Arc::clone(&names),
             resolver: Arc::clone(&resolver),
             decimals_guard: Arc::clone(&decimals),
-            gate: Arc::clone(&gate),
+            stop_enforcer: Arc::clone(&stop_enforcer),
             follower: Arc::clone(&follower),
             settlement_lookup: Arc::clone(&lookup),
             proposals: Arc::clone(&proposals),
@@ -173,7 +174,7 @@ impl Engine {
             outbox: outbox.clone(),
             control_log: controls,
             calendar: Arc::clone(&calendar),
-            settlement_gate: Arc::clone(&gate),
+            stop_enforcer: Arc::clone(&stop_enforcer),
             journal: Arc::clone(&journal),
             names: Arc::clone(&names),
             assets: Arc::clone(&assets),
@@ -191,7 +192,7 @@ impl Engine {
                 &client, &assets, &decimals, &follower, &lookup, &proposals, &presenter,
             ),
             trade_file_service: TradeFileService::new(&spool, &directory, &follower, &warnings, &holdings, lines),
-            recovery: StartupRecovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
+            startup_recovery: StartupRecovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
             event_reader: JournalReader::new(&journal, &names, &assets, &follower, started.subscribe()),
             proof_archiver: ProofArchiver::new(&client, &journal, &follower),
             statements: StatementService::new(&client, &journal, &names, &follower, &holdings, &calendar, movements),
@@ -218,7 +219,7 @@ impl Engine {
     /// down. Returns only on a fatal error.
     pub async fn run(self: Arc<Self>) -> DeskFault {
         let start = async {
-            if let Err(fault) = self.recovery.run().await {
+            if let Err(fault) = self.startup_recovery.run().await {
                 return fault;
             }
             let statement_recorder =
@@ -248,7 +249,7 @@ impl Engine {
     /// Stops serving queries from the journal, because the ledger may have rolled back events that the journal
     /// contains.
     pub fn mark_journal_unverified(&self) {
-        self.journal.set_verified(false);
+        self.journal.set_continuity_verified(false);
     }
 
     /// Waits until the engine has caught up with the ledger for the first time.

@@ -169,12 +169,12 @@ pub struct TradeFileExecution {
     pub response: ResponseFile,
     /// Whether the file's totals are so large that its new instructions need approval.
     pub needs_approval: bool,
-    pub(crate) plan: ExecutionPlan,
+    pub(crate) mode_and_start_batch: ExecutionModeAndStart,
 }
 
 /// The mode in which a trade file is executed (dry run, queued or immediate), and the batch at which execution began.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ExecutionPlan {
+pub(crate) struct ExecutionModeAndStart {
     pub(crate) is_dry_run: bool,
     pub(crate) is_queued: bool,
     /// The last batch in the journal when execution began.
@@ -270,7 +270,7 @@ impl TradeFileService {
         if !dry_run {
             calendar.calibrate().await?;
         }
-        calendar.refresh().await?;
+        calendar.refresh_today().await?;
         let (zone, today) = (calendar.zone(), calendar.today().into());
         let names: Arc<dyn NameResolver> = Arc::new(AddressBookNames(self.names.address_book()));
         let mut reading_options = TradeFileReadOptions {
@@ -283,13 +283,13 @@ impl TradeFileService {
             ..TradeFileReadOptions::new(today, owners)
         };
         let owners = reading_options
-            .candidate_parties
+            .candidate_default_parties
             .iter()
             .filter_map(|name| self.names.resolve_party("party", name).ok())
             .collect();
         let (spool, mappings, scratch) = (Arc::clone(&self.spool), Arc::clone(mappings), self.spool.scratch_path());
         let review = move || {
-            if mapping.as_deref() != Some(mappings::NO_MAPPING) {
+            if mapping.as_deref() != Some(mappings::NO_MAPPING_NAME) {
                 reading_options.saved_mappings = mappings.named_mappings()?;
                 reading_options.selected_mapping =
                     mapping.map(|name| find_saved_mapping(&reading_options, &name)).transpose()?;
@@ -341,11 +341,15 @@ impl TradeFileService {
             dry_run,
             should_queue,
             file_id: id,
-            started_at: self.line_runner.instruction_service.calendar().estimated_time(),
+            started_at: self.line_runner.instruction_service.calendar().estimated_node_clock_time(),
         };
         let (reports, needs_approval) =
             self.line_runner.start_execution(sender, LineSource { review: review.clone(), file }).await?;
-        let plan = ExecutionPlan { is_dry_run: dry_run, is_queued: should_queue || needs_approval, start_batch: batch };
+        let plan = ExecutionModeAndStart {
+            is_dry_run: dry_run,
+            is_queued: should_queue || needs_approval,
+            start_batch: batch,
+        };
         let mut interpretation = review.field_mapping_report().cloned().map(Box::new);
         let reports = reports
             .map(move |report| {
@@ -360,7 +364,13 @@ impl TradeFileService {
         } else {
             reports
         };
-        Ok(TradeFileExecution { line_count: review.line_count(), reports, response, needs_approval, plan })
+        Ok(TradeFileExecution {
+            line_count: review.line_count(),
+            reports,
+            response,
+            needs_approval,
+            mode_and_start_batch: plan,
+        })
     }
 
     /// Attaches the totals of all lines to the last report.
@@ -403,7 +413,7 @@ impl TradeFileService {
 fn find_saved_mapping(options: &TradeFileReadOptions, name: &str) -> Result<NamedMapping, Problem> {
     options.saved_mappings.iter().find(|saved| saved.name.eq_ignore_ascii_case(name)).cloned().ok_or_else(|| {
         let names: Vec<&str> =
-            options.saved_mappings.iter().map(|saved| &*saved.name).chain([mappings::NO_MAPPING]).collect();
+            options.saved_mappings.iter().map(|saved| &*saved.name).chain([mappings::NO_MAPPING_NAME]).collect();
         Problem::bad_request("mapping", format!("is not a saved mapping: use one of {}", names.join(", ")))
     })
 }

@@ -49,7 +49,7 @@ pub(crate) use changes::SourceFile;
 pub(crate) use dependencies::InstructionDependencies;
 pub use entry::QueuedState;
 pub use file_instructions::{FileApproval, FileInstructions, PartyAmount};
-pub(crate) use publisher::LOCAL_ONLY_NOTICE;
+pub(crate) use publisher::UNPUBLISHED_CHANGE_NOTICE;
 pub use service::InstructionService;
 pub(crate) use wiring::InstructionDatabase;
 

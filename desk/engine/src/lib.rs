@@ -42,7 +42,7 @@ pub use base::disk::key_directory::KeyDirectory;
 pub use base::disk::local::LocalDisk;
 pub use base::disk::memory::MemoryDisk;
 pub use base::disk::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
-pub use base::error::{APPROVAL_RESOURCE, DeskFault, EngineError, outcome_unknown_error, report_storage_failure};
+pub use base::error::{APPROVAL_RESOURCE_KIND, DeskFault, EngineError, outcome_unknown_error, report_storage_failure};
 pub use base::expiry::parse_expiry_duration;
 pub use base::keys::{KeyService, PartyFiles};
 pub use base::recent_activity::{ACTIVITY_WINDOW_SECONDS, ActivitySample, RecentActivity};
@@ -88,7 +88,7 @@ pub use model::request::QueuedRequest;
 pub use model::visibility::Visibility;
 pub use model::written_terms::WrittenTerms;
 pub use results::{
-    FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileOrigin, FileResultChunk, FileState,
+    FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileOrigin, FileResultPart, FileState,
     FileSummary, FileSummaryPage, LineResult, LineResultPage, PastProblem, QueuedKey, RecordedFile, RequestSender,
     ResultStore,
 };

@@ -39,7 +39,7 @@ use crate::model::written_terms::truncate_text;
 
 pub use failures::{FailureFilter, FailurePage, FailureState, FailureView};
 pub use files::{FileFilter, FileState, FileSummary, FileSummaryPage, LineResult, LineResultPage, QueuedKey};
-pub use recording::{FileOrigin, FileResultChunk, RecordedFile};
+pub use recording::{FileOrigin, FileResultPart, RecordedFile};
 
 /// The results database's file name in the data directory.
 pub(crate) const FILE_NAME: &str = "results.sqlite";

@@ -10,7 +10,7 @@ pub(crate) mod decimals;
 pub(crate) mod settings;
 pub(crate) mod control_log;
 pub(crate) mod daily_totals;
-pub(crate) mod gate;
+pub(crate) mod stop_enforcer;
 pub(crate) mod settler;
 pub(crate) mod signing;
 pub(crate) mod dry_run;

@@ -7,7 +7,7 @@
 
 use std::error::Error;
 
-use gridlock::{Gridlock, Movement, SearchBudget, WeightedTrade};
+use gridlock::{Gridlock, SearchBudget, TradeLeg, WeightedTrade};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let input = std::io::read_to_string(std::io::stdin())?;
@@ -29,8 +29,8 @@ fn parse_trade(line: &str) -> Result<WeightedTrade, Box<dyn Error>> {
     let numbers = parse_numbers(line)?;
     let (weight, legs) = numbers.split_first().ok_or("a trade has no weight")?;
     let (legs, []) = legs.as_chunks() else { return Err("a leg is not three numbers".into()) };
-    let leg = |[from, to, amount]: &[u128; 3]| -> Result<Movement, Box<dyn Error>> {
-        Ok(Movement {
+    let leg = |[from, to, amount]: &[u128; 3]| -> Result<TradeLeg, Box<dyn Error>> {
+        Ok(TradeLeg {
             payer_account: usize::try_from(*from)?,
             receiver_account: usize::try_from(*to)?,
             amount: *amount,

@@ -34,16 +34,16 @@ pub(crate) fn search(
     let balances_max = window
         .balance_constraints
         .iter()
-        .map(|row| row.balance + row.trade_coefficients.iter().map(|it| it.1.max(0.0)).sum::<f64>());
+        .map(|row| row.scaled_base_balance + row.scaled_balance_changes.iter().map(|it| it.1.max(0.0)).sum::<f64>());
     let mut tree = SearchTree {
         model,
         window,
         simplex: Simplex::new(window),
-        decision_by_column: vec![None; window.trade_indices.len()],
-        fixed_columns: Vec::new(),
+        is_selected_by_trade: vec![None; window.trade_indices.len()],
+        decided_trades: Vec::new(),
         reachable_balances_max: balances_max.collect(),
-        rows_to_propagate: (0..window.balance_constraints.len()).collect(),
-        pseudocosts: window.weights.iter().map(|weight| [(*weight, 1.0); 2]).collect(),
+        constraints_to_propagate: (0..window.balance_constraints.len()).collect(),
+        pseudocosts: window.scaled_trade_weights.iter().map(|weight| [(*weight, 1.0); 2]).collect(),
         target_weight: weight_to_beat(window, best),
         best_selection: best,
     };
@@ -54,7 +54,7 @@ pub(crate) fn search(
         let branch = match tree.visit(last_branch, effort) {
             Some(branch) => {
                 unexplored_branches
-                    .push((tree.fixed_columns.len(), Branch { is_selected: !branch.is_selected, ..branch }));
+                    .push((tree.decided_trades.len(), Branch { is_selected: !branch.is_selected, ..branch }));
                 branch
             }
             None => {
@@ -63,7 +63,7 @@ pub(crate) fn search(
                 branch
             }
         };
-        tree.fix_column(branch.trade_column, branch.is_selected);
+        tree.decide_trade(branch.trade_index_in_window, branch.is_selected);
         last_branch = Some(branch);
         if effort.is_exhausted() {
             break;
@@ -75,14 +75,15 @@ pub(crate) fn search(
 /// Returns the scaled total weight that the trades selected from `window` must reach to improve on `best`. Weights are
 /// integers, so a margin of half a unit is enough.
 fn weight_to_beat(window: &TradeWindow, best: &Selection) -> f64 {
-    let selected_trades = window.trade_indices.iter().zip(&window.weights).filter(|(trade, _)| best.contains(**trade));
+    let selected_trades =
+        window.trade_indices.iter().zip(&window.scaled_trade_weights).filter(|(trade, _)| best.contains(**trade));
     selected_trades.map(|(_, weight)| weight).sum::<f64>() + 0.5 / window.weight_scale
 }
 
 /// A decision to include or exclude one trade.
 #[derive(Debug, Clone, Copy)]
 struct Branch {
-    trade_column: usize,
+    trade_index_in_window: usize,
     is_selected: bool,
     /// The parent node's linear relaxation result, as
     /// `(upper bound on the total weight, this trade's settled fraction)`. Present only when branching on a partly
@@ -94,16 +95,16 @@ struct SearchTree<'a> {
     model: &'a GridlockModel,
     window: &'a TradeWindow,
     simplex: Simplex<'a>,
-    decision_by_column: Vec<Option<bool>>,
+    is_selected_by_trade: Vec<Option<bool>>,
     /// The columns (trades) that have been included or excluded so far, in order, so that backtracking can undo the
     /// decisions.
-    fixed_columns: Vec<usize>,
+    decided_trades: Vec<usize>,
     /// The highest balance that each constraint's account can still reach, given the trades included or excluded so
     /// far.
     reachable_balances_max: Vec<f64>,
     /// The account constraints that must be propagated again, because the account's highest reachable balance has
     /// fallen.
-    rows_to_propagate: Vec<usize>,
+    constraints_to_propagate: Vec<usize>,
     /// Statistics for choosing which trade to branch on, as `[when excluded, when included]` per trade. Each entry is
     /// the `(sum, count)` of past drops in the objective bound, per unit change in the trade's settled fraction.
     pseudocosts: Vec<[(f64, f64); 2]>,
@@ -115,11 +116,11 @@ impl SearchTree<'_> {
     /// Evaluates the current search node and returns the branch to take next, or `None` if the node's subtree contains
     /// no better selection of trades.
     fn visit(&mut self, last_branch: Option<Branch>, effort: &mut WorkMeter<'_>) -> Option<Branch> {
-        let relaxation = self.propagate(effort).map_or(RelaxationResult::BelowTarget, |()| {
-            self.simplex.solve(&self.decision_by_column, self.target_weight, effort)
+        let relaxation = self.propagate_constraints(effort).map_or(RelaxationResult::BelowTarget, |()| {
+            self.simplex.solve(&self.is_selected_by_trade, self.target_weight, effort)
         });
         if let Some(Branch {
-            trade_column: column,
+            trade_index_in_window: column,
             is_selected,
             parent_bound_and_settled_fraction: Some((parent_bound, share)),
         }) = last_branch
@@ -137,11 +138,11 @@ impl SearchTree<'_> {
             }
             RelaxationResult::UpperBound(bound) => {
                 let is_decided = |(column, gain): &(usize, f64)| {
-                    self.decision_by_column[*column].is_none()
+                    self.is_selected_by_trade[*column].is_none()
                         && bound - gain.abs() + NUMERICAL_TOLERANCE < self.target_weight
                 };
                 let columns_to_fix: Vec<(usize, f64)> = self.simplex.trade_reduced_costs().filter(is_decided).collect();
-                columns_to_fix.into_iter().for_each(|(column, gain)| self.fix_column(column, gain > 0.0));
+                columns_to_fix.into_iter().for_each(|(column, gain)| self.decide_trade(column, gain > 0.0));
                 self.branch_on_fractional_trade(bound, effort).or_else(|| self.verify_rounded_solution(effort))
             }
         }
@@ -149,40 +150,43 @@ impl SearchTree<'_> {
 
     /// Includes or excludes every trade for which the opposite choice would overdraw an account. Returns `None` if an
     /// overdraft is unavoidable.
-    fn propagate(&mut self, effort: &mut WorkMeter<'_>) -> Option<()> {
-        while let Some(row) = self.rows_to_propagate.pop() {
+    fn propagate_constraints(&mut self, effort: &mut WorkMeter<'_>) -> Option<()> {
+        while let Some(row) = self.constraints_to_propagate.pop() {
             let balance_max = self.reachable_balances_max[row] + NUMERICAL_TOLERANCE;
             if balance_max < 0.0 {
                 return None;
             }
-            for (column, change) in
-                self.window.balance_constraints[row].trade_coefficients.iter().take_while(|it| it.1.abs() > balance_max)
+            for (column, change) in self.window.balance_constraints[row]
+                .scaled_balance_changes
+                .iter()
+                .take_while(|it| it.1.abs() > balance_max)
             {
                 effort.spend(STEPS_PER_COEFFICIENT);
-                if self.decision_by_column[*column].is_none() {
-                    self.fix_column(*column, *change > 0.0);
+                if self.is_selected_by_trade[*column].is_none() {
+                    self.decide_trade(*column, *change > 0.0);
                 }
             }
         }
         Some(())
     }
 
-    fn fix_column(&mut self, column: usize, is_selected: bool) {
-        self.decision_by_column[column] = Some(is_selected);
-        self.fixed_columns.push(column);
-        for (row, change) in self.window.coefficients_by_column[column].iter().filter(|it| (it.1 > 0.0) != is_selected)
+    fn decide_trade(&mut self, column: usize, is_selected: bool) {
+        self.is_selected_by_trade[column] = Some(is_selected);
+        self.decided_trades.push(column);
+        for (row, change) in
+            self.window.scaled_balance_changes_by_trade[column].iter().filter(|it| (it.1 > 0.0) != is_selected)
         {
             self.reachable_balances_max[*row] -= change.abs();
-            self.rows_to_propagate.push(*row);
+            self.constraints_to_propagate.push(*row);
         }
     }
 
     fn backtrack(&mut self, length: usize) {
-        self.rows_to_propagate.clear();
-        for column in self.fixed_columns.drain(length..) {
-            let is_selected = self.decision_by_column[column].take() == Some(true);
+        self.constraints_to_propagate.clear();
+        for column in self.decided_trades.drain(length..) {
+            let is_selected = self.is_selected_by_trade[column].take() == Some(true);
             for (row, change) in
-                self.window.coefficients_by_column[column].iter().filter(|it| (it.1 > 0.0) != is_selected)
+                self.window.scaled_balance_changes_by_trade[column].iter().filter(|it| (it.1 > 0.0) != is_selected)
             {
                 self.reachable_balances_max[*row] += change.abs();
             }
@@ -194,14 +198,14 @@ impl SearchTree<'_> {
     fn branch_on_fractional_trade(&self, bound: f64, effort: &mut WorkMeter<'_>) -> Option<Branch> {
         let (mut branch, mut highest) = (None, -1.0);
         for (column, share) in self.simplex.settled_fractions().iter().enumerate() {
-            if share.min(1.0 - share) > INTEGRALITY_TOLERANCE && self.decision_by_column[column].is_none() {
+            if share.min(1.0 - share) > INTEGRALITY_TOLERANCE && self.is_selected_by_trade[column].is_none() {
                 let [out, taken] = self.pseudocosts[column].map(|(sum, count)| sum / count);
                 let [out, taken] = [out * share, taken * (1.0 - share)];
                 let score = out * taken * (1.0 + effort.random_fraction());
                 if score > highest {
                     (branch, highest) = (
                         Some(Branch {
-                            trade_column: column,
+                            trade_index_in_window: column,
                             is_selected: taken < out,
                             parent_bound_and_settled_fraction: Some((bound, *share)),
                         }),
@@ -214,8 +218,8 @@ impl SearchTree<'_> {
     }
 
     fn first_undecided_branch(&self) -> Option<Branch> {
-        self.decision_by_column.iter().position(Option::is_none).map(|column| Branch {
-            trade_column: column,
+        self.is_selected_by_trade.iter().position(Option::is_none).map(|column| Branch {
+            trade_index_in_window: column,
             is_selected: true,
             parent_bound_and_settled_fraction: None,
         })
@@ -227,21 +231,21 @@ impl SearchTree<'_> {
     fn verify_rounded_solution(&mut self, effort: &mut WorkMeter<'_>) -> Option<Branch> {
         let mut candidate = self.best_selection.clone();
         for ((trade, share), fixed) in
-            self.window.trade_indices.iter().zip(self.simplex.settled_fractions()).zip(&self.decision_by_column)
+            self.window.trade_indices.iter().zip(self.simplex.settled_fractions()).zip(&self.is_selected_by_trade)
         {
             candidate.set_selected(self.model, *trade, fixed.unwrap_or(*share > 0.5));
         }
         effort.spend(
-            (self.model.trades.len() + self.model.account_balances.len() + self.decision_by_column.len())
+            (self.model.trades.len() + self.model.account_balances.len() + self.is_selected_by_trade.len())
                 * STEPS_PER_COEFFICIENT,
         );
         if let Some(row) =
             self.window.balance_constraints.iter().find(|row| candidate.balance(row.account).is_negative())
         {
             let (column, change) =
-                row.trade_coefficients.iter().find(|(column, _)| self.decision_by_column[*column].is_none())?;
+                row.scaled_balance_changes.iter().find(|(column, _)| self.is_selected_by_trade[*column].is_none())?;
             return Some(Branch {
-                trade_column: *column,
+                trade_index_in_window: *column,
                 is_selected: *change > 0.0,
                 parent_bound_and_settled_fraction: None,
             });

@@ -1,7 +1,7 @@
 //! Measures the gridlock search's work against its budget, and provides deterministic pseudorandom numbers.
 
 /// The number of work steps between calls to the caller's interruption check.
-const INTERRUPT_CHECK_STEPS: u64 = 1_000_000;
+const STEPS_BETWEEN_INTERRUPT_CHECKS: u64 = 1_000_000;
 
 pub(crate) struct WorkMeter<'a> {
     steps_spent: u64,
@@ -18,7 +18,7 @@ impl<'a> WorkMeter<'a> {
 
     pub(crate) fn spend(&mut self, steps: usize) {
         self.steps_spent = self.steps_spent.saturating_add(u64::try_from(steps).unwrap_or(u64::MAX));
-        if self.steps_spent - self.steps_at_last_interrupt_check >= INTERRUPT_CHECK_STEPS {
+        if self.steps_spent - self.steps_at_last_interrupt_check >= STEPS_BETWEEN_INTERRUPT_CHECKS {
             self.steps_at_last_interrupt_check = self.steps_spent;
             if (self.is_interrupted)() {
                 self.steps_max = 0;

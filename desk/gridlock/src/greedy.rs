@@ -57,7 +57,8 @@ fn remove_until_feasible(model: &GridlockModel) -> Selection {
     loop {
         let trade_to_remove = match unchecked_accounts.pop() {
             Some(account) if selection.balance(account).is_negative() => {
-                let mut payments = model.changes_by_account[account].iter().filter(|it| selection.contains(it.0));
+                let mut payments =
+                    model.balance_changes_by_account[account].iter().filter(|it| selection.contains(it.0));
                 let largest = payments.next();
                 payments.take_while(|it| it.1 <= selection.balance(account)).last().or(largest).map(|it| it.0)
             }

@@ -28,13 +28,13 @@ use model::GridlockModel;
 
 /// The default search budget per trade, in steps. See "Netting efficiency" in docs/reference/performance.md for
 /// measurements.
-const STEPS_PER_TRADE: u64 = 10_000_000;
+const BUDGET_STEPS_PER_TRADE: u64 = 10_000_000;
 /// The number of trades beyond which the default search budget stops growing.
 const BUDGETED_TRADES_MAX: u64 = 250;
 
 /// A transfer of an amount between two accounts. An account is one party's balance of one asset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Movement {
+pub struct TradeLeg {
     /// The paying account, as an index into [`Gridlock::account_balances`].
     pub payer_account: usize,
     /// The receiving account, as an index into [`Gridlock::account_balances`].
@@ -47,7 +47,7 @@ pub struct Movement {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WeightedTrade {
     /// The movements that make up the trade.
-    pub legs: Vec<Movement>,
+    pub legs: Vec<TradeLeg>,
     /// The value of settling the trade. The search maximises the sum of these weights.
     pub weight: u64,
 }
@@ -67,7 +67,7 @@ pub struct SearchBudget {
     /// The maximum amount of work, in steps that each cost about one multiplication.
     pub steps_max: u64,
     /// The maximum number of trades that may settle together.
-    pub trades_max: usize,
+    pub selected_trades_max: usize,
 }
 
 /// The result of gridlock resolution: a set of trades that can settle together.
@@ -86,7 +86,7 @@ impl SearchBudget {
     #[must_use]
     pub fn for_trades(trades: usize, trades_max: usize) -> Self {
         let trades = u64::try_from(trades).unwrap_or(u64::MAX).min(BUDGETED_TRADES_MAX);
-        Self { steps_max: trades * STEPS_PER_TRADE, trades_max }
+        Self { steps_max: trades * BUDGET_STEPS_PER_TRADE, selected_trades_max: trades_max }
     }
 }
 
@@ -98,7 +98,7 @@ impl Gridlock {
     /// Panics if a leg's account index is out of range for `account_balances`.
     #[must_use]
     pub fn resolve(&self, budget: SearchBudget, is_interrupted: &dyn Fn() -> bool) -> GridlockResolution {
-        let model = GridlockModel::from_gridlock(self, budget.trades_max);
+        let model = GridlockModel::from_gridlock(self, budget.selected_trades_max);
         let gross = greedy::gross_settlement(&model);
         let gross_weight = gross.weight();
         let best = search::improve_selection(
@@ -106,9 +106,9 @@ impl Gridlock {
             greedy::best_greedy_selection(&model, gross),
             &mut WorkMeter::new(budget.steps_max, is_interrupted),
         );
-        let trades = model.input_indices(&best);
+        let trades = model.selected_indices_in_gridlock(&best);
         assert!(
-            self.is_funded(&trades) && trades.len() <= budget.trades_max,
+            self.is_funded(&trades) && trades.len() <= budget.selected_trades_max,
             "every selection is verified in integers"
         );
         GridlockResolution {

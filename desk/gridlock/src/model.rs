@@ -9,7 +9,7 @@ use crate::amount::Amount;
 #[derive(Debug)]
 pub(crate) struct CandidateTrade {
     /// The trade's index in the input.
-    input_index: usize,
+    index_in_gridlock: usize,
     pub(crate) weight: u64,
     /// The trade's net change to each account that it affects.
     pub(crate) account_balance_changes: Vec<(usize, Amount)>,
@@ -22,7 +22,7 @@ pub(crate) struct GridlockModel {
     pub(crate) account_balances: Vec<Amount>,
     pub(crate) trades: Vec<CandidateTrade>,
     /// For each account, the trades that change it, and by how much.
-    pub(crate) changes_by_account: Vec<Vec<(usize, Amount)>>,
+    pub(crate) balance_changes_by_account: Vec<Vec<(usize, Amount)>>,
 }
 
 /// A set of selected trades, and the balances after they settle.
@@ -46,7 +46,11 @@ impl GridlockModel {
                 *changes.entry(leg.receiver_account).or_default() += leg.amount.into();
             }
             changes.retain(|_, change| *change != Amount::ZERO);
-            CandidateTrade { input_index, weight: trade.weight, account_balance_changes: changes.into_iter().collect() }
+            CandidateTrade {
+                index_in_gridlock: input_index,
+                weight: trade.weight,
+                account_balance_changes: changes.into_iter().collect(),
+            }
         });
         let unfiltered_model = Self::new(balances, candidates.collect());
         let is_possible = unfiltered_model.viable_trade_mask();
@@ -65,7 +69,7 @@ impl GridlockModel {
         }
         // Sort each account's balance changes in ascending order, so that its largest outgoing payment comes first.
         account_trades.iter_mut().for_each(|account_trades| account_trades.sort_by_key(|(_, change)| *change));
-        Self { account_balances: balances, trades, changes_by_account: account_trades }
+        Self { account_balances: balances, trades, balance_changes_by_account: account_trades }
     }
 
     /// Returns whether each trade could ever settle. A trade is ruled out if it pays more than the paying account's
@@ -75,7 +79,7 @@ impl GridlockModel {
             account_trades.iter().fold(sum, |sum, it| sum + it.1.max(Amount::ZERO))
         };
         let mut balances_max: Vec<Amount> = self
-            .changes_by_account
+            .balance_changes_by_account
             .iter()
             .zip(&self.account_balances)
             .map(|(it, balance)| inflow(it, *balance))
@@ -83,7 +87,7 @@ impl GridlockModel {
         let (mut is_possible, mut checked_counts) = (vec![true; self.trades.len()], vec![0; balances_max.len()]);
         let mut accounts_to_check: Vec<usize> = (0..balances_max.len()).collect();
         while let Some(account) = accounts_to_check.pop() {
-            while let Some((trade, change)) = self.changes_by_account[account].get(checked_counts[account])
+            while let Some((trade, change)) = self.balance_changes_by_account[account].get(checked_counts[account])
                 && (balances_max[account] + *change).is_negative()
             {
                 checked_counts[account] += 1;
@@ -107,12 +111,12 @@ impl GridlockModel {
     }
 
     /// Returns the input indices of the selected trades.
-    pub(crate) fn input_indices(&self, selection: &Selection) -> Vec<usize> {
+    pub(crate) fn selected_indices_in_gridlock(&self, selection: &Selection) -> Vec<usize> {
         self.trades
             .iter()
             .zip(&selection.selected_trade_mask)
             .filter(|(_, is_selected)| **is_selected)
-            .map(|(trade, _)| trade.input_index)
+            .map(|(trade, _)| trade.index_in_gridlock)
             .collect()
     }
 }

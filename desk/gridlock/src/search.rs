@@ -134,7 +134,7 @@ fn connected_trades(model: &GridlockModel, best: &Selection, size: usize, effort
             expanded_count += 1;
             for (account, _) in &model.trades[*trade].account_balance_changes {
                 if !std::mem::replace(&mut is_reached[*account], true) {
-                    frontier.extend(model.changes_by_account[*account].iter().map(|(user, _)| *user));
+                    frontier.extend(model.balance_changes_by_account[*account].iter().map(|(user, _)| *user));
                 }
             }
             effort.spend(frontier.len() * 4);

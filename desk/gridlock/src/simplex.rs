@@ -11,10 +11,10 @@ use crate::window::TradeWindow;
 /// The numerical tolerance within which a bound counts as satisfied.
 pub(crate) const NUMERICAL_TOLERANCE: f64 = 1e-9;
 /// The smallest usable pivot. Smaller tableau entries are treated as rounding errors.
-const PIVOT_MIN: f64 = 1e-9;
+const PIVOT_MAGNITUDE_MIN: f64 = 1e-9;
 /// The number of pivots after which the tableau is rebuilt, to stop rounding errors from accumulating. Also limits the
 /// pivots in one solve.
-const PIVOTS_MAX: usize = 2_000;
+const PIVOT_COUNT_MAX: usize = 2_000;
 /// The number of steps charged to the search budget for scanning one column or row. Updating one tableau entry costs
 /// one step.
 const STEPS_PER_SCANNED_VARIABLE: usize = 12;
@@ -52,16 +52,16 @@ impl<'a> Simplex<'a> {
         let (columns, rows) = (window.trade_indices.len(), window.balance_constraints.len());
         let mut tableau = vec![0.0; rows * columns];
         for (entries, row) in tableau.chunks_mut(columns).zip(&window.balance_constraints) {
-            row.trade_coefficients.iter().for_each(|(column, change)| entries[*column] = *change);
+            row.scaled_balance_changes.iter().for_each(|(column, change)| entries[*column] = *change);
         }
         Self {
             window,
             tableau,
-            reduced_costs: window.weights.clone(),
+            reduced_costs: window.scaled_trade_weights.clone(),
             basic_variables: (columns..columns + rows).collect(),
             nonbasic_variables: (0..columns).collect(),
             variable_values: std::iter::repeat_n(0.0, columns)
-                .chain(window.balance_constraints.iter().map(|row| row.balance))
+                .chain(window.balance_constraints.iter().map(|row| row.scaled_base_balance))
                 .collect(),
             variable_bounds: [vec![(0.0, 1.0); columns], vec![(0.0, f64::INFINITY); rows]].concat(),
             pivot_count: 0,
@@ -90,7 +90,7 @@ impl<'a> Simplex<'a> {
         target_weight: f64,
         effort: &mut WorkMeter<'_>,
     ) -> RelaxationResult {
-        if self.pivot_count >= PIVOTS_MAX {
+        if self.pivot_count >= PIVOT_COUNT_MAX {
             *self = Self::new(self.window);
         }
         for (bounds, fixed) in self.variable_bounds.iter_mut().zip(fixed) {
@@ -103,10 +103,14 @@ impl<'a> Simplex<'a> {
                 gain > NUMERICAL_TOLERANCE || (gain >= -NUMERICAL_TOLERANCE && self.variable_values[variable] >= upper);
             self.set_nonbasic(index, if is_upper && upper.is_finite() { upper } else { lower }, effort);
         }
-        for _ in 0..PIVOTS_MAX {
+        for _ in 0..PIVOT_COUNT_MAX {
             effort.spend(self.variable_values.len() * STEPS_PER_SCANNED_VARIABLE);
-            let bound =
-                self.settled_fractions().iter().zip(&self.window.weights).map(|(share, weight)| share * weight).sum();
+            let bound = self
+                .settled_fractions()
+                .iter()
+                .zip(&self.window.scaled_trade_weights)
+                .map(|(share, weight)| share * weight)
+                .sum();
             if bound < target_weight {
                 return RelaxationResult::BelowTarget;
             }
@@ -151,7 +155,7 @@ impl<'a> Simplex<'a> {
         {
             let (lower, upper) = self.variable_bounds[*variable];
             let direction = if self.variable_values[*variable] <= lower { missing.signum() } else { -missing.signum() };
-            if lower < upper && entry * direction > PIVOT_MIN {
+            if lower < upper && entry * direction > PIVOT_MAGNITUDE_MIN {
                 // Add a tiny offset, so that ties at zero reduced cost favour the largest tableau entry, which is the
                 // most numerically stable pivot.
                 candidates.push((

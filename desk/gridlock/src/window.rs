@@ -17,10 +17,10 @@ const STEPS_PER_COEFFICIENT: usize = 400;
 pub(crate) struct BalanceConstraint {
     pub(crate) account: usize,
     /// The account's scaled balance if none of the trades being re-optimised settles. It may be negative.
-    pub(crate) balance: f64,
+    pub(crate) scaled_base_balance: f64,
     /// The change that each trade makes to the account's balance, as `(column, scaled change)`, in descending order of
     /// magnitude.
-    pub(crate) trade_coefficients: Vec<(usize, f64)>,
+    pub(crate) scaled_balance_changes: Vec<(usize, f64)>,
 }
 
 #[derive(Debug)]
@@ -28,12 +28,12 @@ pub(crate) struct TradeWindow {
     /// The index of the trade that each column of the linear program represents.
     pub(crate) trade_indices: Vec<usize>,
     /// The weight of each column's trade, scaled so that the largest weight is 1.
-    pub(crate) weights: Vec<f64>,
+    pub(crate) scaled_trade_weights: Vec<f64>,
     /// The factor that converts a scaled weight back to the trade's original weight.
     pub(crate) weight_scale: f64,
     pub(crate) balance_constraints: Vec<BalanceConstraint>,
     /// The balance changes of each column's trade, as `(constraint row, scaled change)` pairs.
-    pub(crate) coefficients_by_column: Vec<Vec<(usize, f64)>>,
+    pub(crate) scaled_balance_changes_by_trade: Vec<Vec<(usize, f64)>>,
 }
 
 impl TradeWindow {
@@ -70,16 +70,20 @@ impl TradeWindow {
                 *change /= unit;
                 columns[*column].push((rows.len(), *change));
             }
-            rows.push(BalanceConstraint { account, balance: balance.to_f64() / unit, trade_coefficients: changes });
+            rows.push(BalanceConstraint {
+                account,
+                scaled_base_balance: balance.to_f64() / unit,
+                scaled_balance_changes: changes,
+            });
         }
         let weights = trades.iter().map(|trade| Amount::from(u128::from(model.trades[*trade].weight)).to_f64());
         let weight_unit = weights.clone().fold(1.0, f64::max);
         Self {
-            weights: weights.map(|weight| weight / weight_unit).collect(),
+            scaled_trade_weights: weights.map(|weight| weight / weight_unit).collect(),
             weight_scale: weight_unit,
             trade_indices: trades,
             balance_constraints: rows,
-            coefficients_by_column: columns,
+            scaled_balance_changes_by_trade: columns,
         }
     }
 }

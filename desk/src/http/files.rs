@@ -109,7 +109,7 @@ pub(super) async fn settle_file(
     }
     let run = files.start_execution(principal.clone_for_trade_file(), reviewed_file).await.map_err(record_refusal)?;
     let id = (!is_dry_run).then(|| [("x-file-id", id.to_string())]);
-    let RecordedFile { line_count: lines, media_type, extension, chunks: parts } =
+    let RecordedFile { line_count: lines, media_type, extension, result_parts: parts } =
         desk.result_store.record_file(origin, run);
     let count = [("x-lines", lines.to_string())];
     if wants_reports {

@@ -43,7 +43,7 @@ const LINE_BYTES_MAX: usize = 64 * 1024;
 /// the whole request.
 const BUFFERED_RESULT_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The maximum number of results written in one response chunk.
-const LINES_PER_CHUNK: usize = 256;
+const RESULTS_PER_HTTP_CHUNK: usize = 256;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -235,7 +235,7 @@ async fn settle_lines(mode: ExecutionMode, body: Body) -> Response {
     let (sender, unread) = mpsc::unbounded_channel();
     let permits = Arc::new(Semaphore::new(BUFFERED_RESULT_BYTES_MAX));
     drop(seams::tasks::spawn(async move {
-        let mut results = std::pin::pin!(result_stream(mode, instructions).ready_chunks(LINES_PER_CHUNK));
+        let mut results = std::pin::pin!(result_stream(mode, instructions).ready_chunks(RESULTS_PER_HTTP_CHUNK));
         while let Some(results) = results.next().await {
             let text = to_json_lines(&results);
             let bytes = u32::try_from(text.len().min(BUFFERED_RESULT_BYTES_MAX)).unwrap_or_default();

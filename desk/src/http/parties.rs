@@ -39,7 +39,7 @@ impl PartyView {
         let read_access_error = desk.engine.names().check_readable(&party).err();
         let missing_credential =
             || read_access_error.filter(|_| desk.engine.names().is_followed(&party)).map(|problem| problem.message);
-        let mut warnings = desk.policy_watch.warnings(|other| *other == party);
+        let mut warnings = desk.signing_policy_monitor.warnings(|other| *other == party);
         warnings.extend(desk.engine.names().warning_for(name).or_else(missing_credential));
         warnings.dedup();
         Self {

@@ -21,7 +21,7 @@ use super::layout::Screen;
 use super::request::{UiRequest, with_screen_part_timeout};
 use super::timeline::settlement_count;
 use crate::batches::{self, FetchedBatch};
-use crate::contention::{first_signer, winner_of};
+use crate::contention::{conflict_winner_id, first_signer};
 use crate::desk::Desk;
 
 /// The maximum number of transactions listed in the table.
@@ -73,7 +73,8 @@ async fn render(
         return Err(Problem::new(ProblemKind::NotFound, reason).into());
     }
     let visibility = ui_request.visibility();
-    let [facts, transactions] = content.get_or_try_init(|| render_content(desk, &visibility, batch_number)).await?;
+    let [facts, transactions] =
+        content.get_or_try_init(|| render_summary_and_transactions(desk, &visibility, batch_number)).await?;
     let attestations = with_screen_part_timeout(render_attestations(desk, &visibility, batch_number)).await;
     let body = html! {
         .heading {
@@ -93,7 +94,11 @@ async fn render(
     Ok(Screen::new(format!("Batch {batch_number}"), body).in_section("/ledger").with_auto_updates(!is_final))
 }
 
-async fn render_content(desk: &Arc<Desk>, visibility: &Visibility, number: u64) -> Result<[Markup; 2], HttpFailure> {
+async fn render_summary_and_transactions(
+    desk: &Arc<Desk>,
+    visibility: &Visibility,
+    number: u64,
+) -> Result<[Markup; 2], HttpFailure> {
     let stream_closed_error = || Problem::new(ProblemKind::ShuttingDown, "the node closed the stream");
     let client = desk.engine.client();
     let batch = batches::stream_batches_from(client, number).await?.next().await.ok_or_else(stream_closed_error)??;
@@ -227,7 +232,7 @@ fn render_table(desk: &Desk, records: &[OutcomeRecord], transactions: &[Received
                                 RecordedOutcome::Committed { .. } => span .badge.settled { "committed" },
                                 RecordedOutcome::Rejected(reason) => span .badge.rejected title=(reason) { (reason.code()) " " (reason.name()) },
                             }
-                            @if let Some(winner) = winner_of(&record.outcome) { " lost to " (short_id(winner)) }
+                            @if let Some(winner) = conflict_winner_id(&record.outcome) { " lost to " (short_id(winner)) }
                         }
                     }
                 }

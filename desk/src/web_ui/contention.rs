@@ -14,7 +14,7 @@ use crate::desk::Desk;
 const ROWS_MAX: usize = 12;
 const COLUMNS_MAX: usize = 8;
 /// The number of colour intensities in the heat map.
-const SHADE_COUNT: usize = 4;
+const HEAT_MAP_SHADE_COUNT: usize = 4;
 /// The highest number of lost conflicts over one position for which the heat map recommends the `serial` contention
 /// strategy.
 const SERIAL_STRATEGY_CONFLICTS_MAX: usize = 2;
@@ -26,15 +26,16 @@ pub(super) fn heat_map(desk: &Desk, conflicts: &[TransactionConflict]) -> Markup
     if conflicts.is_empty() {
         return html! { p .empty { "No recent transactions have conflicted." } };
     }
-    let rows = group_by_frequency(conflicts, |conflict| (conflict.loser, conflict.resource));
-    let winners: Vec<Option<Party>> = group_by_frequency(conflicts, |conflict| conflict.winner)
+    let rows = group_by_frequency(conflicts, |conflict| (conflict.losing_party, conflict.resource));
+    let winners: Vec<Option<Party>> = group_by_frequency(conflicts, |conflict| conflict.winning_party)
         .into_iter()
         .map(|(winner, _)| winner)
         .take(COLUMNS_MAX)
         .collect();
-    let peak = group_by_frequency(conflicts, |conflict| (conflict.loser, conflict.resource, conflict.winner))
-        .first()
-        .map_or(1, |(_, lost)| lost.len());
+    let peak =
+        group_by_frequency(conflicts, |conflict| (conflict.losing_party, conflict.resource, conflict.winning_party))
+            .first()
+            .map_or(1, |(_, lost)| lost.len());
     let party = |party: &Option<Party>| party.map_or_else(|| html! { "unknown" }, |party| party_markup(desk, &party));
     html! {
         .scrolls tabindex="0" role="region" aria-label="Conflicts" {
@@ -46,8 +47,8 @@ pub(super) fn heat_map(desk: &Desk, conflicts: &[TransactionConflict]) -> Markup
                             th scope="row" { (party(loser)) }
                             td { (resource_name(*resource)) }
                             @for winner in &winners {
-                                @let cell_races: Vec<_> = lost.iter().filter(|conflict| conflict.winner == *winner).collect();
-                                td class={ "cell shade-" ((cell_races.len() * SHADE_COUNT).div_ceil(peak)) } {
+                                @let cell_races: Vec<_> = lost.iter().filter(|conflict| conflict.winning_party == *winner).collect();
+                                td class={ "cell shade-" ((cell_races.len() * HEAT_MAP_SHADE_COUNT).div_ceil(peak)) } {
                                     @if let Some(last) = cell_races.last() {
                                         a href={ "/batches/" (last.batch) } title="Show the batch of the most recent race" { (number_markup(cell_races.len())) }
                                     }

@@ -219,7 +219,9 @@ fn state_badge(run: &UploadRun) -> Markup {
             ("settled", "already settled")
         }
         (Some(RunOutcome::Completed { .. }), true) => ("open", "checked, not settled"),
-        (Some(RunOutcome::Completed { .. }), false) if run.approval_file_id.is_some() => ("open", "awaiting approval"),
+        (Some(RunOutcome::Completed { .. }), false) if run.file_id_to_approve.is_some() => {
+            ("open", "awaiting approval")
+        }
         (Some(RunOutcome::Completed { .. }), false) if run.count_with_status(LineStatus::Failed) > 0 => {
             ("failed", "done, with failures")
         }
@@ -296,7 +298,7 @@ fn render_next_actions(run: &UploadRun, path: &str, choices: &MappingChoices) ->
                         @if new == 0 { "Report on each line" } @else { "Settle\u{a0}" (number_markup(new)) "\u{a0}" @if new == 1 { "line" } @else { "lines" } }
                     }
                 }
-                @if let Some(file) = run.approval_file_id { a #approve .button href=(super::file_approval::approval_path(file)) { "Review for approval" } }
+                @if let Some(file) = run.file_id_to_approve { a #approve .button href=(super::file_approval::approval_path(file)) { "Review for approval" } }
                 a #answer .button.primary[!run.options.dry_run] href={ (path) "/answer" } download { "Download all results" }
                 (recheck_button)
                 @if run.options.dry_run { (render_queueing_toggle(run)) (reset_button) } @else { a href={ (path) "?after=0" } { "Browse all lines" } }

@@ -186,7 +186,7 @@ fn queue_form_link(form: &FilledForm) -> Option<String> {
     };
     let values = form.values.with_field("action", action).with_field("expires_in", "").with_field("terms", "");
     let may_help =
-        failure.code == codes::INSUFFICIENT_FUNDS || failure.has_resource_kind(desk_engine::APPROVAL_RESOURCE);
+        failure.code == codes::INSUFFICIENT_FUNDS || failure.has_resource_kind(desk_engine::APPROVAL_RESOURCE_KIND);
     may_help.then(|| format!("/instructions/new?{}", values.query_string()))
 }
 

@@ -110,11 +110,11 @@ pub(super) fn main_element(desk: &Desk, token: &AccessToken, screen: &Screen) ->
         main #main data-updates[screen.has_auto_updates] {
             #trouble data-live role="status" {
                 @if let Some(reason) = desk.engine.not_ready_reason() { p .banner { "This page may be out of date: " (reason) "." } }
-                (unresponsive_nodes_banner(&desk.node_watch.unresponsive_nodes()))
+                (unresponsive_nodes_banner(&desk.node_monitor.unresponsive_nodes()))
                 @if let Some(reason) = desk.engine.event_reader().missing_credentials_warning(&token.visibility()) {
                     p .banner { bdi { (super::components::format_sentence(&reason)) } " See " a href="/parties" { "Parties" } "." }
                 }
-                @for warning in desk.policy_watch.warnings(|party| token.visibility().includes_party(party)).iter().take(POLICY_WARNINGS_MAX) {
+                @for warning in desk.signing_policy_monitor.warnings(|party| token.visibility().includes_party(party)).iter().take(POLICY_WARNINGS_MAX) {
                     p .banner { bdi { (super::components::format_sentence(warning)) } }
                 }
                 @if !token.is_party_scoped && !desk.engine.names().warnings().is_empty() {

@@ -19,7 +19,7 @@ use super::request::{UiRequest, with_screen_part_timeout};
 /// The number of seconds over which the displayed throughput and latency are calculated.
 const RATE_WINDOW_SECONDS: u8 = 5;
 /// The height of a chart, in SVG user units.
-const CHART_HEIGHT: u64 = 100;
+const CHART_HEIGHT_SVG_UNITS: u64 = 100;
 
 pub(super) async fn show(ui_request: UiRequest) -> Result<Response, HttpFailure> {
     ui_request.show(|ui_request| render(ui_request).boxed()).await
@@ -162,7 +162,10 @@ fn latency_card(samples: &[ActivitySample]) -> Markup {
     let series = |percent| -> Vec<u64> {
         let micros =
             |second: &ActivitySample| percentile(second.latencies.clone(), percent).unwrap_or_default().as_micros();
-        samples.iter().map(|second| u64::try_from(micros(second)).unwrap_or(u64::MAX / CHART_HEIGHT)).collect()
+        samples
+            .iter()
+            .map(|second| u64::try_from(micros(second)).unwrap_or(u64::MAX / CHART_HEIGHT_SVG_UNITS))
+            .collect()
     };
     let (medians, tails) = (series(50), series(99));
     let recent_samples =
@@ -195,13 +198,14 @@ fn render_bar_chart(series: &[(&str, &[u64])], label: &str) -> Markup {
     let peak = series.iter().flat_map(|(_, values)| values.iter().copied()).max().unwrap_or_default().max(1);
     let bars = |values: &[u64]| {
         values.iter().enumerate().filter(|(_, value)| **value > 0).fold(String::new(), |mut path, (second, value)| {
-            let height = (value.saturating_mul(CHART_HEIGHT) / peak).max(2);
-            write!(path, "M{second} {CHART_HEIGHT}v-{height}h.75v{height}z").expect("writing to memory cannot fail");
+            let height = (value.saturating_mul(CHART_HEIGHT_SVG_UNITS) / peak).max(2);
+            write!(path, "M{second} {CHART_HEIGHT_SVG_UNITS}v-{height}h.75v{height}z")
+                .expect("writing to memory cannot fail");
             path
         })
     };
     html! {
-        svg .chart viewBox={ "0 0 " (ACTIVITY_WINDOW_SECONDS) " " (CHART_HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
+        svg .chart viewBox={ "0 0 " (ACTIVITY_WINDOW_SECONDS) " " (CHART_HEIGHT_SVG_UNITS) } preserveAspectRatio="none" role="img" aria-label=(label) {
             @for (class, values) in series { path class=(class) d=(bars(values)) {} }
         }
     }

@@ -49,7 +49,7 @@ struct CheckedTransaction {
 
 impl TrustedKeySource {
     async fn for_desk(desk: &Desk) -> Result<Self, Problem> {
-        if let Some(trust) = desk.trust_watch.get() {
+        if let Some(trust) = desk.ledger_trust_monitor.get() {
             return Ok(Self::TrustFile(trust.current_file()));
         }
         let client = desk.engine.client();

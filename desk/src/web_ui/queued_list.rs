@@ -107,7 +107,7 @@ fn render_results(page: &QueuedPage, query: &FormValues) -> Markup {
                     @for view in &page.instructions {
                         tr {
                             td { a href=(queued::instruction_path(view)) { (untrusted_text_markup(&view.reference)) } }
-                            td { p { (render_terms(view)) } @if !has_settled_normally(view) { p .hint { (render_state_reason(view)) } } }
+                            td { p { (render_terms(view)) } @if !has_settled_gross_without_exception(view) { p .hint { (render_state_reason(view)) } } }
                             td .hint { (view.settlement_date.as_deref().unwrap_or_default()) }
                             td .right { (state_badge(view.state)) }
                         }
@@ -124,7 +124,7 @@ fn render_results(page: &QueuedPage, query: &FormValues) -> Markup {
     }
 }
 
-fn has_settled_normally(view: &QueuedView) -> bool {
+fn has_settled_gross_without_exception(view: &QueuedView) -> bool {
     view.exception.is_none() && view.settlement.as_ref().is_some_and(|settlement| !settlement.netted)
 }
 

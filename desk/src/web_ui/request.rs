@@ -33,7 +33,7 @@ const UPDATE_PAUSE_MIN: Duration = Duration::from_millis(500);
 const UPDATE_PAUSE_TO_RENDER_TIME_RATIO: u32 = 4;
 const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How long an update stream stays open before the browser has to reconnect.
-const STREAM_DURATION: Duration = Duration::from_secs(600);
+const UPDATE_STREAM_DURATION: Duration = Duration::from_secs(600);
 
 pub(super) type RenderFuture = BoxFuture<'static, Result<Screen, HttpFailure>>;
 
@@ -51,7 +51,7 @@ impl FromRequestParts<Arc<Desk>> for UiRequest {
 
     async fn from_request_parts(parts: &mut Parts, desk: &Arc<Desk>) -> Result<Self, HttpFailure> {
         let MaySee(principal) = MaySee::from_request_parts(parts, desk).await?;
-        desk.node_watch.refresh().await;
+        desk.node_monitor.refresh().await;
         let wants_updates = parts.headers.get(header::ACCEPT).is_some_and(|media| media == "text/event-stream");
         let session_secret = parts.extensions.get().map(|BrowserSession { session_secret, .. }| session_secret.clone());
         Ok(Self { desk: Arc::clone(desk), principal, session_secret, wants_update_stream: wants_updates })
@@ -96,7 +96,7 @@ impl UiRequest {
                     if let Some(session_secret) = &ui_request.session_secret {
                         ui_request.desk.sessions.token(session_secret, ui_request.desk.engine.client().now())?;
                     }
-                    ui_request.desk.node_watch.refresh().await;
+                    ui_request.desk.node_monitor.refresh().await;
                     let started_at = Instant::now();
                     let screen = with_screen_timeout(render(ui_request.clone())).await;
                     let screen = screen.unwrap_or_else(|failure| layout::error_screen(&failure));
@@ -112,7 +112,7 @@ impl UiRequest {
                 }
             }
         });
-        let updates = updates.take_until(sleep(STREAM_DURATION)).take_until(shutdown_signal);
+        let updates = updates.take_until(sleep(UPDATE_STREAM_DURATION)).take_until(shutdown_signal);
         Sse::new(updates).keep_alive(KeepAlive::default()).into_response()
     }
 }

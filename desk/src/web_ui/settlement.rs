@@ -92,7 +92,7 @@ async fn render(ui_request: UiRequest, position: JournalCursor, form: FilledForm
         (super::components::duplicate_warnings_markup(&desk.engine.presenter().pruning_warnings().for_settlement(record, None).await))
         (form.render_non_field_error(&[]))
         #answers data-live {
-            @if record.status() == SettlementStatus::Open && ui_request.has_right(TokenRight::Settle) { (response_forms(&ui_request, record, &form.values)) }
+            @if record.status() == SettlementStatus::Open && ui_request.has_right(TokenRight::Settle) { (proposal_response_forms(&ui_request, record, &form.values)) }
         }
         section #life .card data-live { h2 { "Lifecycle" } (render_timeline(desk, &events, proofs.as_ref().ok()).await?) }
         section #proof .card data-live { h2 { "Proof" } (super::proof::render_section(record, &proofs)) }
@@ -119,7 +119,7 @@ fn render_details(desk: &Desk, record: &SettlementRecord) -> Markup {
 }
 
 /// Renders a form to accept, reject or withdraw the proposal for each party that the user may act for.
-fn response_forms(ui_request: &UiRequest, record: &SettlementRecord, values: &FormValues) -> Markup {
+fn proposal_response_forms(ui_request: &UiRequest, record: &SettlementRecord, values: &FormValues) -> Markup {
     let desk = &ui_request.desk;
     let has_locked = |party: &Party| record.allocations.iter().any(|(_, locked)| locked.payer == *party);
     let mut parties: Vec<_> = desk.engine.names().followed_parties_by_name().into_iter().collect();

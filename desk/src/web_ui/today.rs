@@ -19,9 +19,9 @@ use crate::tokens::TokenRight;
 const ROWS_PER_LIST: usize = 3;
 const ASSETS_MAX: usize = 8;
 /// The width of the stacked bar of instruction states, in SVG user units.
-const BAR_WIDTH: u64 = 1_000;
+const STATE_BAR_WIDTH_SVG_UNITS: u64 = 1_000;
 /// The minimum width of a bar segment, so that one instruction among thousands is still visible.
-const SEGMENT_WIDTH_MIN: u64 = 12;
+const BAR_SEGMENT_WIDTH_SVG_UNITS_MIN: u64 = 12;
 const STATES_NEEDING_ATTENTION: [(QueuedState, &str); 5] = [
     (QueuedState::AwaitingApproval, "Awaiting approval"),
     (QueuedState::OnHold, "On hold"),
@@ -50,7 +50,7 @@ async fn render(ui_request: UiRequest) -> Result<Screen, HttpFailure> {
         blotter::newest_settlements(desk, open, None, ROWS_PER_LIST).await?,
         blotter::newest_settlements(desk, base_filter, None, ROWS_PER_LIST).await?,
     );
-    let mut exceptions = Vec::from_iter(unexpected_settlements_card(&ui_request).await);
+    let mut exceptions = Vec::from_iter(settled_despite_stop_card(&ui_request).await);
     for (state, title) in STATES_NEEDING_ATTENTION {
         if let Ok(count @ 1..) = day.as_ref().map(|day| instruction_count_in_state(day, state)) {
             exceptions.push(state_card(&ui_request, state, title, count).await?);
@@ -96,7 +96,7 @@ async fn render(ui_request: UiRequest) -> Result<Screen, HttpFailure> {
     Ok(Screen::new("Today", body).in_section("/").with_auto_updates(true))
 }
 
-async fn unexpected_settlements_card(ui_request: &UiRequest) -> Option<Markup> {
+async fn settled_despite_stop_card(ui_request: &UiRequest) -> Option<Markup> {
     let search = QueuedInstructionSearch {
         exception: Some(true),
         limit: Some(ROWS_PER_LIST),
@@ -190,7 +190,7 @@ fn state_bar(states: &[&StateSum], netted_count: u64, total: u64) -> Markup {
     });
     let (mut end, mut segments) = (0, Vec::new());
     for (class, count) in parts.filter(|(_, count)| *count > 0) {
-        let width = (count * BAR_WIDTH / total).max(SEGMENT_WIDTH_MIN);
+        let width = (count * STATE_BAR_WIDTH_SVG_UNITS / total).max(BAR_SEGMENT_WIDTH_SVG_UNITS_MIN);
         segments.push((class, end, width));
         end += width;
     }

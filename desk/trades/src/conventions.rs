@@ -35,7 +35,7 @@ pub struct TradeFileReadOptions {
     pub date_order: Option<DateOrder>,
     /// The candidates for the party on whose behalf the file is submitted. Exactly one candidate is required if any
     /// line does not specify its party.
-    pub candidate_parties: Vec<String>,
+    pub candidate_default_parties: Vec<String>,
     /// The options for reading this particular file, such as its column meanings. They take precedence over a saved
     /// mapping.
     pub mapping_overrides: FileMapping,
@@ -62,7 +62,7 @@ impl TradeFileReadOptions {
             zone: None,
             decimal_mark: None,
             date_order: None,
-            candidate_parties,
+            candidate_default_parties: candidate_parties,
             mapping_overrides: overrides,
             selected_mapping: None,
             saved_mappings: saved,
@@ -228,12 +228,12 @@ impl LocatedValue<'_> {
 struct ConventionEvidence {
     option_name: &'static str,
     option_values: [&'static str; 2],
-    configured_choice_index: Option<usize>,
-    /// Whether `configured_choice_index` comes from a saved mapping instead of the options supplied with this file.
+    configured_convention_index: Option<usize>,
+    /// Whether `configured_convention_index` comes from a saved mapping instead of the options supplied with this file.
     is_from_saved_mapping: bool,
     /// For each of the two conventions (such as decimal point and decimal comma), whether the file contains a value
     /// that is valid only under that convention.
-    has_evidence_by_choice: [bool; 2],
+    has_evidence_by_convention: [bool; 2],
     first_ambiguity: Option<AmbiguityQuestion>,
 }
 
@@ -242,15 +242,15 @@ impl ConventionEvidence {
         Self {
             option_name: option,
             option_values,
-            configured_choice_index: configured_choice,
+            configured_convention_index: configured_choice,
             is_from_saved_mapping: false,
-            has_evidence_by_choice: [false; 2],
+            has_evidence_by_convention: [false; 2],
             first_ambiguity: None,
         }
     }
 
-    fn effective_choice_index(&self) -> Option<usize> {
-        self.configured_choice_index.or(match self.has_evidence_by_choice {
+    fn effective_convention_index(&self) -> Option<usize> {
+        self.configured_convention_index.or(match self.has_evidence_by_convention {
             [true, false] => Some(0),
             [false, true] => Some(1),
             [true, true] | [false, false] => None,
@@ -259,8 +259,8 @@ impl ConventionEvidence {
 
     fn record_evidence<T>(&mut self, interpretations: &[Option<T>; 2]) {
         match interpretations {
-            [Some(_), None] => self.has_evidence_by_choice[0] = true,
-            [None, Some(_)] => self.has_evidence_by_choice[1] = true,
+            [Some(_), None] => self.has_evidence_by_convention[0] = true,
+            [None, Some(_)] => self.has_evidence_by_convention[1] = true,
             [Some(_), Some(_)] | [None, None] => {}
         }
     }
@@ -291,7 +291,7 @@ impl ConventionEvidence {
                 interpretations: self.option_values.into_iter().zip([one, other]).map(to_interpretation).collect(),
             });
         }
-        let choice_index = self.effective_choice_index().unwrap_or(usize::from(interpretations[0].is_none()));
+        let choice_index = self.effective_convention_index().unwrap_or(usize::from(interpretations[0].is_none()));
         let contradiction =
             || value.fault(&format!("does not match {}={}", self.option_name, self.option_values[choice_index]));
         interpretations[choice_index].clone().ok_or_else(contradiction)
@@ -300,15 +300,15 @@ impl ConventionEvidence {
     /// Returns the interpretation that follows the file's convention. Returns all valid interpretations if the
     /// convention is unknown or the value does not follow it.
     fn possible_values<T: Clone>(&self, interpretations: &[Option<T>; 2]) -> Vec<T> {
-        let decided = self.effective_choice_index().and_then(|decided| interpretations[decided].clone());
+        let decided = self.effective_convention_index().and_then(|decided| interpretations[decided].clone());
         decided.map_or_else(|| interpretations.iter().flatten().cloned().collect(), |only| vec![only])
     }
 
     fn unresolved_question(&self) -> Option<AmbiguityQuestion> {
         let question = self.first_ambiguity.clone()?;
-        match self.effective_choice_index() {
+        match self.effective_convention_index() {
             None => Some(question),
-            Some(saved) if self.is_from_saved_mapping && self.has_evidence_by_choice[1 - saved] => {
+            Some(saved) if self.is_from_saved_mapping && self.has_evidence_by_convention[1 - saved] => {
                 let description = format!("{}, and other values contradict the saved mapping", question.summary());
                 let mut interpretations = question.interpretations;
                 interpretations.rotate_left(1 - saved);
@@ -327,7 +327,7 @@ pub(crate) struct FileConventions {
     pub(crate) should_queue_lines: bool,
     decimal_mark: ConventionEvidence,
     date_order: ConventionEvidence,
-    candidate_parties: Vec<String>,
+    candidate_default_parties: Vec<String>,
     first_line_without_party: Option<u64>,
 }
 
@@ -341,7 +341,7 @@ impl FileConventions {
             should_queue_lines: options.should_queue_lines,
             decimal_mark: ConventionEvidence::new("decimal_mark", ["point", "comma"], mark),
             date_order: ConventionEvidence::new("date_order", ["dmy", "mdy"], order),
-            candidate_parties: options.candidate_parties,
+            candidate_default_parties: options.candidate_default_parties,
             first_line_without_party: None,
         }
     }
@@ -402,11 +402,11 @@ impl FileConventions {
     }
 
     pub(crate) fn decimal_mark(&self) -> char {
-        if self.decimal_mark.effective_choice_index() == Some(1) { ',' } else { '.' }
+        if self.decimal_mark.effective_convention_index() == Some(1) { ',' } else { '.' }
     }
 
-    pub(crate) fn sole_candidate_party(&self) -> Option<&str> {
-        self.candidate_parties.first().filter(|_| self.candidate_parties.len() == 1).map(String::as_str)
+    pub(crate) fn sole_default_party(&self) -> Option<&str> {
+        self.candidate_default_parties.first().filter(|_| self.candidate_default_parties.len() == 1).map(String::as_str)
     }
 
     pub(crate) fn parse_date(&mut self, value: LocatedValue<'_>) -> Result<CalendarDay, LineFault> {
@@ -418,21 +418,27 @@ impl FileConventions {
     /// Returns the acting party for a line that does not name one.
     pub(crate) fn default_party(&mut self, line: u64) -> Result<String, LineFault> {
         self.first_line_without_party.get_or_insert(line);
-        self.candidate_parties.first().cloned().ok_or_else(|| LineFault::new("party", "is missing"))
+        self.candidate_default_parties.first().cloned().ok_or_else(|| LineFault::new("party", "is missing"))
     }
 
     pub(crate) fn unresolved_questions(&self) -> Vec<AmbiguityQuestion> {
         let to_interpretation =
             |name: &String| InterpretationChoice { option_value: name.clone(), meaning: name.clone() };
-        let party =
-            self.first_line_without_party.filter(|_| self.candidate_parties.len() > 1).map(|line| AmbiguityQuestion {
+        let party = self.first_line_without_party.filter(|_| self.candidate_default_parties.len() > 1).map(|line| {
+            AmbiguityQuestion {
                 line,
                 column: "party".to_owned(),
                 value: String::new(),
                 description: None,
                 resolving_option_name: "party",
-                interpretations: self.candidate_parties.iter().take(PARTY_CHOICES_MAX).map(to_interpretation).collect(),
-            });
+                interpretations: self
+                    .candidate_default_parties
+                    .iter()
+                    .take(PARTY_CHOICES_MAX)
+                    .map(to_interpretation)
+                    .collect(),
+            }
+        });
         [self.decimal_mark.unresolved_question(), self.date_order.unresolved_question(), party]
             .into_iter()
             .flatten()

@@ -53,7 +53,7 @@ impl CalendarDay {
     }
 
     /// Returns the start of the day in UTC, in milliseconds since the Unix epoch.
-    pub(crate) fn start_millis(self) -> i64 {
+    pub(crate) fn utc_start_unix_millis(self) -> i64 {
         self.0.and_time(chrono::NaiveTime::MIN).and_utc().timestamp_millis()
     }
 

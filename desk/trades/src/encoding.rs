@@ -6,10 +6,10 @@ use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 use crate::fault::UnreadableFile;
 
-const CHUNK_BYTES: usize = 32 * 1024;
+const READ_BUFFER_BYTES: usize = 32 * 1024;
 /// The number of consecutive UTF-16 code units made only of ASCII bytes that indicates ASCII text embedded in a UTF-16
 /// file. The run must also contain two delimiters, because it could otherwise be Chinese text.
-const ASCII_RUN_LENGTH_THRESHOLD: usize = 8;
+const ASCII_IN_UTF16_RUN_LENGTH_MIN: usize = 8;
 
 /// Fails if the file's bytes show that it mixes encodings. `stated` is the encoding that the start of the file
 /// indicates, if any. Returns `true` for Unicode and `false` for a legacy code page.
@@ -74,7 +74,7 @@ fn check_utf16(source: impl Read, encoding: &'static Encoding) -> Result<(), Unr
             // swapped byte order mark or line feed.
             if was_in_pair != (0xDC00..0xE000).contains(&unit)
                 || matches!(unit, 0 | 0xFFFE | 0x0A00)
-                || (ascii_units >= ASCII_RUN_LENGTH_THRESHOLD && delimiters >= 2)
+                || (ascii_units >= ASCII_IN_UTF16_RUN_LENGTH_MIN && delimiters >= 2)
             {
                 return Err(fault(line));
             }
@@ -90,7 +90,7 @@ fn for_each_chunk(
     mut source: impl Read,
     mut consume: impl FnMut(&[u8]) -> Result<usize, UnreadableFile>,
 ) -> Result<usize, UnreadableFile> {
-    let (mut bytes, mut pending) = (vec![0; CHUNK_BYTES], 0);
+    let (mut bytes, mut pending) = (vec![0; READ_BUFFER_BYTES], 0);
     loop {
         let length = match source.read(&mut bytes[pending..]) {
             Ok(0) => return Ok(pending),

@@ -47,7 +47,7 @@ pub enum UnsettledReason {
     /// The counterparty instructed the same trade under a different reference.
     ReferenceMismatch,
     /// The counterparty instructed different terms.
-    Mismatch(TradeDifference),
+    TermsMismatch(TradeDifference),
 }
 
 /// The first difference between the two sides of a trade, from the perspective of the line's party.
@@ -72,7 +72,7 @@ pub enum TradeDifference {
     /// The sides disagree on whether the quantity is a face amount.
     UnitsVersusFaceAmount,
     /// The sides disagree on the settlement date.
-    Date,
+    SettlementDate,
 }
 
 /// The status of a queued line that has not settled.

@@ -10,7 +10,7 @@ use crate::encoding;
 use crate::fault::UnreadableFile;
 
 /// The size of each read, and of the prefix that is used to detect the file's format.
-const CHUNK_BYTES: usize = 32 * 1024;
+const READ_BUFFER_BYTES: usize = 32 * 1024;
 
 /// The character encoding, byte order mark and line ending of a file.
 #[derive(Debug, Clone, Copy)]
@@ -28,7 +28,7 @@ impl TextFormat {
     pub(crate) fn detect(source: &mut (impl Read + Seek)) -> Result<Self, UnreadableFile> {
         let mut start = Vec::new();
         source.rewind()?;
-        source.by_ref().take(u64::try_from(CHUNK_BYTES).unwrap_or(u64::MAX)).read_to_end(&mut start)?;
+        source.by_ref().take(u64::try_from(READ_BUFFER_BYTES).unwrap_or(u64::MAX)).read_to_end(&mut start)?;
         if let Some(cause) = describe_unsupported_format(&start) {
             return Err(UnreadableFile::InvalidContent(cause.to_owned()));
         }
@@ -172,7 +172,7 @@ impl<R: Read> BufRead for TextReader<R> {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         while self.consumed_bytes == self.buffer.len() {
-            self.buffer.resize(CHUNK_BYTES, 0);
+            self.buffer.resize(READ_BUFFER_BYTES, 0);
             let length = self.decoder.read(&mut self.buffer)?;
             self.buffer.truncate(length);
             self.consumed_bytes = 0;

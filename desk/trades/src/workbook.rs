@@ -35,7 +35,7 @@ const PACKED_BYTES_MAX: u64 = 256 * MIB;
 const EXPANSION_RATIO_MAX: u64 = 200;
 /// The smallest and largest possible limit on a workbook's unpacked size, in bytes. Within this range, the limit is
 /// proportional to the file's size.
-const UNPACKED_BYTES_BOUNDS: (u64, u64) = (16 * MIB, 2048 * MIB);
+const UNPACKED_BYTES_LIMIT_RANGE: (u64, u64) = (16 * MIB, 2048 * MIB);
 
 /// A named limit on the size of workbooks.
 #[derive(Debug, Clone, Copy)]
@@ -55,7 +55,7 @@ pub fn workbook_limits() -> Vec<WorkbookLimit> {
     let limits = [
         ("workbook_bytes_max", "Size of an xlsx or ods file", size(PACKED_BYTES_MAX)),
         ("workbook_xls_bytes_max", "Size of an xls file", size(xls::FILE_BYTES_MAX)),
-        ("workbook_unpacked_bytes_max", "Unpacked size", size(UNPACKED_BYTES_BOUNDS.1)),
+        ("workbook_unpacked_bytes_max", "Unpacked size", size(UNPACKED_BYTES_LIMIT_RANGE.1)),
         (
             "workbook_expansion_max",
             "Unpacked size above 16 MiB, in multiples of the file's size",
@@ -98,7 +98,7 @@ pub fn unpack(mut source: impl Read + Seek, mut text: impl Write) -> Result<Work
     }
     source.rewind()?;
     let unpacked_max =
-        bytes.saturating_mul(EXPANSION_RATIO_MAX).clamp(UNPACKED_BYTES_BOUNDS.0, UNPACKED_BYTES_BOUNDS.1);
+        bytes.saturating_mul(EXPANSION_RATIO_MAX).clamp(UNPACKED_BYTES_LIMIT_RANGE.0, UNPACKED_BYTES_LIMIT_RANGE.1);
     let mut writer = SheetWriter::new(&mut text, unpacked_max);
     if is_zip {
         let mut archive = WorkbookArchive::open(source, unpacked_max)?;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::Context;
 use bench::load::{ArrivalModel, run_trading};
 use bench::meter::Meter;
-use bench::processes::{MonitoredProcess, cpu_and_memory_usage, disk_bytes};
+use bench::processes::{MonitoredProcess, cpu_seconds_and_resident_bytes, disk_bytes};
 use bench::report::{LatencyPercentiles, Report, truncate_to_u64, u64_to_f64};
 use bench::schedule::ArrivalSchedule;
 use bench::trade::{TradeOptions, TradingSummary, TradingWorkload, TransactionsPerSettlement};
@@ -312,7 +312,7 @@ async fn monitor_pauses_and_resources(
             sample_due += Duration::from_secs(report.period_seconds.div_ceil(20));
             bar.set_position(truncate_to_u64(seconds));
             for process in watched.borrow().iter() {
-                let Some((_, memory_bytes)) = cpu_and_memory_usage(process.pid) else { continue };
+                let Some((_, memory_bytes)) = cpu_seconds_and_resident_bytes(process.pid) else { continue };
                 let sample = ResourceSample {
                     seconds,
                     memory_bytes,

@@ -383,7 +383,7 @@ impl TransactionDraft {
                 self.keys.sort_by_key(SigningKey::party);
             }
             ["signers", names @ ..] => self.keys = names.iter().map(|name| key(name)).collect(),
-            ["strangers", count] => {
+            ["extra-signers", count] => {
                 self.keys.extend((0..count.parse().unwrap()).map(|number: u64| key(&number.to_string())));
                 self.keys.sort_by_key(SigningKey::party);
             }

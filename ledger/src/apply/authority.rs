@@ -31,13 +31,13 @@ pub struct PolicyTable {
     /// The policy state of each party that has a signing policy.
     pub states_by_party: BTreeMap<Party, Arc<PolicyState>>,
     /// The clock that measures key recovery delays, as of the last batch.
-    pub clock: RecoveryClock,
+    pub recovery_clock: RecoveryClock,
 }
 
 impl PolicyTable {
     /// Advances the recovery clock to a batch's log time and applies the batch's policy changes.
     pub fn apply_batch(&mut self, log_time: LogTime, records: &[PolicyRecord]) {
-        self.clock = self.clock.advanced_to(log_time);
+        self.recovery_clock = self.recovery_clock.advanced_to(log_time);
         self.states_by_party
             .extend(records.iter().map(|record| (record.signed_change.change.party, Arc::new(record.state.clone()))));
     }
@@ -49,7 +49,7 @@ impl PolicyView for PolicyTable {
     }
 
     fn recovery_clock(&self) -> RecoveryClock {
-        self.clock
+        self.recovery_clock
     }
 }
 

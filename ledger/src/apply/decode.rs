@@ -102,7 +102,7 @@ fn decode_valid_submission(
     protocol: Protocol,
 ) -> Option<Vec<ReceivedTransaction>> {
     let decode = |member: usize| {
-        if bundle.verdicts.passed(member) != Some(true) {
+        if bundle.validation_verdicts.passed(member) != Some(true) {
             return None;
         }
         let range = bundle.layout.members().get(member)?.clone();

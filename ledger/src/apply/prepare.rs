@@ -30,10 +30,10 @@ pub(super) struct PreparedTransaction<'a> {
     pub(super) effects: &'a Effects,
     /// The log position and output index at which each input was created. An entry is `None` unless the input was
     /// unspent before the batch.
-    pub(super) input_locations: Vec<Option<Place>>,
+    pub(super) unspent_input_locations: Vec<Option<Place>>,
     /// The log position and output index at which each reference input was created. An entry is `None` unless the
     /// reference input was unspent before the batch.
-    pub(super) reference_input_locations: Vec<Option<Place>>,
+    pub(super) unspent_reference_input_locations: Vec<Option<Place>>,
     /// Whether the transaction's `seen_head` is in this ledger's history. Also `true` if the transaction specifies no
     /// head.
     pub(super) is_seen_head_in_history: bool,
@@ -96,8 +96,8 @@ fn prepare_transaction<'a>(
             prior_outcome,
             policy_refusal: refusal,
             effects,
-            input_locations: Vec::new(),
-            reference_input_locations: Vec::new(),
+            unspent_input_locations: Vec::new(),
+            unspent_reference_input_locations: Vec::new(),
             is_seen_head_in_history: true,
             earlier_settlement: None,
             already_committed_note: None,
@@ -119,8 +119,12 @@ fn prepare_transaction<'a>(
         prior_outcome: None,
         policy_refusal: refusal,
         already_committed_note: if note_keys.is_empty() { None } else { view.first_settled(&note_keys)? },
-        input_locations,
-        reference_input_locations: effects.referenced.iter().map(|(id, _)| view.live(id)).collect::<Result<_, _>>()?,
+        unspent_input_locations: input_locations,
+        unspent_reference_input_locations: effects
+            .referenced
+            .iter()
+            .map(|(id, _)| view.live(id))
+            .collect::<Result<_, _>>()?,
         is_seen_head_in_history: head_is_known,
         earlier_settlement,
         transaction: received,

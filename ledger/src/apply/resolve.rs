@@ -291,9 +291,9 @@ impl OutcomeResolver<'_> {
         prepared: &PreparedTransaction<'_>,
         consumed: &mut Vec<LiveOutput>,
     ) -> Result<(), ResolveError> {
-        let lengths = (prepared.effects.consumed.len(), prepared.input_locations.len());
+        let lengths = (prepared.effects.consumed.len(), prepared.unspent_input_locations.len());
         assert_eq!(lengths, (movements.inputs.len(), movements.inputs.len()), "every input was looked up");
-        let lookup = prepared.effects.consumed.iter().zip(&prepared.input_locations);
+        let lookup = prepared.effects.consumed.iter().zip(&prepared.unspent_input_locations);
         for (position, (input, (lookup, before))) in movements.inputs.iter().zip(lookup).enumerate() {
             let index = index_to_u16(position);
             let (output, origin) = *lookup;
@@ -321,10 +321,10 @@ impl OutcomeResolver<'_> {
     fn check_reference_inputs(&self, prepared: &PreparedTransaction<'_>) -> Result<(), ResolveError> {
         assert_eq!(
             prepared.effects.referenced.len(),
-            prepared.reference_input_locations.len(),
+            prepared.unspent_reference_input_locations.len(),
             "every reference was looked up"
         );
-        let lookup = prepared.effects.referenced.iter().zip(&prepared.reference_input_locations);
+        let lookup = prepared.effects.referenced.iter().zip(&prepared.unspent_reference_input_locations);
         for (position, (lookup, before)) in lookup.enumerate() {
             let reference = index_to_u16(position);
             let (output, _) = *lookup;

@@ -32,7 +32,7 @@ impl ProofPlan {
     pub fn consistency(old_size: u64, new_size: u64) -> Option<Self> {
         let path = (1..=new_size).contains(&old_size).then(|| consistency_path(old_size, new_size));
         let nodes = path.into_iter().flat_map(|it| {
-            it.starting_subtree_leaf_range.into_iter().chain(it.siblings.into_iter().map(|it| it.leaf_range))
+            it.last_old_subtree_leaf_range.into_iter().chain(it.siblings.into_iter().map(|it| it.leaf_range))
         });
         (old_size <= new_size).then(|| Self(nodes.chain([0..old_size, 0..new_size]).collect()))
     }

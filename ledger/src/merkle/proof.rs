@@ -86,11 +86,11 @@ pub fn verify_consistency(
         return verify_consistency_with_empty_tree(old_root, new_size, new_root, proof);
     }
     let path = consistency_path(old_size, new_size);
-    let (seed, hashes) = match (&path.starting_subtree_leaf_range, proof) {
+    let (seed, hashes) = match (&path.last_old_subtree_leaf_range, proof) {
         (Some(_), [seed, hashes @ ..]) => (seed, hashes),
         (Some(_), []) | (None, _) => (old_root, proof),
     };
-    check_length(usize::from(path.starting_subtree_leaf_range.is_some()).saturating_add(path.siblings.len()), proof)?;
+    check_length(usize::from(path.last_old_subtree_leaf_range.is_some()).saturating_add(path.siblings.len()), proof)?;
 
     let (mut old, mut new) = (*seed, *seed);
     for (sibling, hash) in path.siblings.iter().zip(hashes) {

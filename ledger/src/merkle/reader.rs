@@ -137,7 +137,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
         }
         let path = consistency_path(old_size, new_size);
         let siblings = path.siblings.into_iter().map(|sibling| sibling.leaf_range);
-        path.starting_subtree_leaf_range.into_iter().chain(siblings).map(|leaves| self.range_hash(leaves)).collect()
+        path.last_old_subtree_leaf_range.into_iter().chain(siblings).map(|leaves| self.range_hash(leaves)).collect()
     }
 
     /// The root of the first `tree_size` leaves.

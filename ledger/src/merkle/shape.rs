@@ -44,7 +44,7 @@ pub(super) struct Sibling {
 pub(super) struct ConsistencyPath {
     /// The leaf range of the old tree's last complete subtree, whose hash comes first in the proof. `None` if that
     /// subtree is the whole old tree, because the verifier already knows the old root.
-    pub(super) starting_subtree_leaf_range: Option<Range<u64>>,
+    pub(super) last_old_subtree_leaf_range: Option<Range<u64>>,
     /// The siblings on the path from the old tree's last complete subtree to the root of the new tree.
     pub(super) siblings: Vec<Sibling>,
 }
@@ -82,7 +82,7 @@ pub(super) fn consistency_path(old_size: u64, new_size: u64) -> ConsistencyPath 
     }
     siblings.reverse();
     let seed = (node.start != 0).then_some(node);
-    ConsistencyPath { starting_subtree_leaf_range: seed, siblings }
+    ConsistencyPath { last_old_subtree_leaf_range: seed, siblings }
 }
 
 /// Narrows `node` to the child that contains `leaf`, and returns the other child. `node` must cover at least two

@@ -30,11 +30,11 @@ static KEY_CACHE: LazyLock<RwLock<HashMap<Party, EdwardsPoint>>> = LazyLock::new
 pub(super) fn verify_batch(claims: &[SignatureClaim]) -> bool {
     // Compare encodings, because a point whose coordinates were zeroed by an arithmetic fault would compare equal to
     // every point.
-    weighted_sum(claims).is_some_and(|sum| sum.mul_by_cofactor().compress() == CompressedEdwardsY::identity())
+    weighted_equation_sum(claims).is_some_and(|sum| sum.mul_by_cofactor().compress() == CompressedEdwardsY::identity())
 }
 
 /// Computes the weighted sum of the verification equations, or returns `None` if a key or signature cannot be decoded.
-fn weighted_sum(claims: &[SignatureClaim]) -> Option<EdwardsPoint> {
+fn weighted_equation_sum(claims: &[SignatureClaim]) -> Option<EdwardsPoint> {
     let mut terms = Vec::with_capacity(2 * claims.len() + 1);
     let mut basepoint_coefficient = Scalar::ZERO;
     let mut key_coefficients: BTreeMap<Party, Scalar> = BTreeMap::new();

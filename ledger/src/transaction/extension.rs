@@ -21,7 +21,7 @@ use crate::signature::transaction_message;
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[borsh(use_discriminant = true)]
 #[repr(u8)]
-pub(super) enum Extension {
+pub(super) enum PolicyExtension {
     /// One authorization per signer, at least one of them under a signing policy. Authorizations are not part of the
     /// transaction's id.
     Authorizations(Vec<Authorization>) = 2,
@@ -30,7 +30,7 @@ pub(super) enum Extension {
     PolicyChange(Box<SignedPolicyChange>) = 3,
 }
 
-impl Extension {
+impl PolicyExtension {
     /// Decodes the extension bytes that follow a transaction's signature list. Returns `None` unless they are exactly
     /// one extension that is consistent with the transaction.
     pub(super) fn decode(bytes: &[u8], Transaction { body, signatures }: &Transaction) -> Option<Self> {
@@ -91,7 +91,7 @@ impl ReceivedTransaction {
         };
         match authorizations.iter().map(founding_key_signature).collect() {
             Some(signatures) => Self::encode(Transaction { body, signatures }),
-            None => Self::encode_with_extension(body, Extension::Authorizations(authorizations)),
+            None => Self::encode_with_extension(body, PolicyExtension::Authorizations(authorizations)),
         }
     }
 
@@ -104,10 +104,10 @@ impl ReceivedTransaction {
         nonce: u64,
     ) -> (Self, Vec<u8>) {
         let body = policy_change_body(signed.change.cluster, group, valid_until, nonce);
-        Self::encode_with_extension(body, Extension::PolicyChange(Box::new(signed)))
+        Self::encode_with_extension(body, PolicyExtension::PolicyChange(Box::new(signed)))
     }
 
-    fn encode_with_extension(body: Body, extension: Extension) -> (Self, Vec<u8>) {
+    fn encode_with_extension(body: Body, extension: PolicyExtension) -> (Self, Vec<u8>) {
         let (Self { transaction, id, .. }, mut bytes) = Self::encode(Transaction { body, signatures: Vec::new() });
         append_canonical_bytes(&mut bytes, &extension);
         let id = extension.transaction_id(id);
@@ -136,8 +136,8 @@ impl ReceivedTransaction {
     #[must_use]
     pub fn policy_change(&self) -> Option<&SignedPolicyChange> {
         match &self.policy_extension {
-            Some(Extension::PolicyChange(signed)) => Some(signed),
-            Some(Extension::Authorizations(_)) | None => None,
+            Some(PolicyExtension::PolicyChange(signed)) => Some(signed),
+            Some(PolicyExtension::Authorizations(_)) | None => None,
         }
     }
 
@@ -152,8 +152,8 @@ impl ReceivedTransaction {
 
     fn authorizations_in_extension(&self) -> &[Authorization] {
         match &self.policy_extension {
-            Some(Extension::Authorizations(authorizations)) => authorizations,
-            Some(Extension::PolicyChange(_)) | None => &[],
+            Some(PolicyExtension::Authorizations(authorizations)) => authorizations,
+            Some(PolicyExtension::PolicyChange(_)) | None => &[],
         }
     }
 

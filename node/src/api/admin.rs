@@ -295,11 +295,11 @@ async fn step_down(replica: &Replica) -> Result<MemberChangeResult, Problem> {
 
 async fn apply_member_change(api: &Api, replica: &Replica, change: &MemberChange) -> Result<String, MemberFault> {
     let sequencer = replica.sequencer();
-    let unchecked_note = check_new_member_history(api, replica, change).await?;
+    let unchecked_note = refuse_node_of_other_cluster(api, replica, change).await?;
     let settings_guard = match change {
         MemberChange::TransferLeader(_) => None,
         MemberChange::AddLearner { .. } | MemberChange::Promote(_) | MemberChange::Remove(_) => {
-            Some(replica.lock_settings().await?)
+            Some(replica.lock_governed_settings().await?)
         }
     };
     let leader_since = settings_guard.as_ref().map(|(_, barrier)| *barrier);
@@ -336,7 +336,7 @@ async fn apply_member_change(api: &Api, replica: &Replica, change: &MemberChange
 
 /// Refuses to add a node whose disk contains another cluster's data. If the node does not respond and so cannot be
 /// checked, accepts it and returns a warning for the operator.
-async fn check_new_member_history(
+async fn refuse_node_of_other_cluster(
     api: &Api,
     replica: &Replica,
     change: &MemberChange,

@@ -49,15 +49,15 @@ pub(super) struct FairQueue {
     bulk_queue_permits: Arc<Semaphore>,
     /// The gateway's main queue counts as busy when at most this number of permits is free. Only then may small
     /// requests bypass it, because using a second queue under light load would double the number of bundles.
-    free_permits_when_busy_max: usize,
+    busy_threshold_free_permits: usize,
     low_latency_queue_permits: Arc<Semaphore>,
     /// The permits that [`Self::adjust_extra_permits`] has added to the base capacity of the gateway's two queues:
     /// first the main queue, then the low-latency queue.
     extra_permits_by_lane: Mutex<[usize; 2]>,
     /// Bounds the total size of the unary (non-streaming) requests that are waiting for admission. The capacity equals
     /// the gateway's limit on queued transactions.
-    wait_queue_permits: Semaphore,
-    wait_queue_capacity: usize,
+    unary_backlog_permits: Semaphore,
+    unary_backlog_capacity: usize,
     /// Counts the submissions refused because no permits were available.
     refused_submissions: Counter,
 }
@@ -116,12 +116,12 @@ impl FairQueue {
         let light = new_semaphore(LOW_LATENCY_QUEUE_CAPACITY);
         let waiting_max = gateway.queued_transactions_max.min(Semaphore::MAX_PERMITS);
         Self {
-            free_permits_when_busy_max: bulk.available_permits().saturating_sub(light.available_permits()),
+            busy_threshold_free_permits: bulk.available_permits().saturating_sub(light.available_permits()),
             bulk_queue_permits: Arc::new(bulk),
             low_latency_queue_permits: Arc::new(light),
             extra_permits_by_lane: Mutex::default(),
-            wait_queue_permits: Semaphore::new(waiting_max),
-            wait_queue_capacity: waiting_max,
+            unary_backlog_permits: Semaphore::new(waiting_max),
+            unary_backlog_capacity: waiting_max,
             refused_submissions: Counter::default(),
         }
     }
@@ -144,8 +144,8 @@ impl FairQueue {
     }
 
     /// Returns the total size of the unary requests that are waiting for permits, in units of one transaction or 4 KiB.
-    pub(super) fn awaited_permit_count(&self) -> u64 {
-        saturating::to_u64(self.wait_queue_capacity.saturating_sub(self.wait_queue_permits.available_permits()))
+    pub(super) fn unary_backlog_permit_count(&self) -> u64 {
+        saturating::to_u64(self.unary_backlog_capacity.saturating_sub(self.unary_backlog_permits.available_permits()))
     }
 
     /// Returns the counter of submissions refused because no permits were available.
@@ -169,7 +169,7 @@ impl FairQueue {
         );
         let is_light = kind == ClientActivity::Idle && pieces <= LOW_LATENCY_REQUEST_PERMITS_MAX;
         let light = is_light.then(|| Arc::clone(&self.low_latency_queue_permits));
-        let (bulk, busy_at) = (Arc::clone(&self.bulk_queue_permits), self.free_permits_when_busy_max);
+        let (bulk, busy_at) = (Arc::clone(&self.bulk_queue_permits), self.busy_threshold_free_permits);
         async move {
             // Choose between the main and low-latency queues only when the future is polled, because the caller may
             // first wait for its rate limit.
@@ -198,9 +198,9 @@ impl FairQueue {
     ) -> Result<AdmissionPermits, Problem> {
         // Request no more permits than the queue has, so that a large atomic group can still enter a small queue. The
         // gateway enforces the exact transaction limit.
-        let permit_count = part.permits_needed().min(saturating::to_u32(self.wait_queue_capacity));
+        let permit_count = part.permits_needed().min(saturating::to_u32(self.unary_backlog_capacity));
         let _waiting = self
-            .wait_queue_permits
+            .unary_backlog_permits
             .try_acquire_many(permit_count)
             .map_err(|_full| Problem::overloaded(OVERLOAD_RETRY_DELAY))?;
         self.acquire(part, ClientActivity::Idle).await

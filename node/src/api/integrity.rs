@@ -45,15 +45,25 @@ impl Api {
     }
 
     /// Reports corruption as warnings only, because the node can still serve most requests.
-    pub(super) fn check_integrity(&self, report: &mut HealthReport) {
-        report.add_warning(
+    pub(super) fn add_integrity_conditions(&self, report: &mut HealthReport) {
+        report.add_warning_condition(
             "corrupt_tables",
             self.integrity_tracker().and_then(IntegrityTracker::table_corruption_warning),
         );
-        report.add_warning("corrupt_log", self.integrity_tracker().and_then(IntegrityTracker::log_corruption_warning));
-        report.add_warning("startup_files", self.integrity_tracker().and_then(IntegrityTracker::startup_files_warning));
-        report.add_warning("suspect_disk", self.integrity_tracker().and_then(IntegrityTracker::suspect_disk_warning));
-        report.add_warning("scrub_failed", self.integrity_tracker().and_then(IntegrityTracker::scrub_warning));
+        report.add_warning_condition(
+            "corrupt_log",
+            self.integrity_tracker().and_then(IntegrityTracker::log_corruption_warning),
+        );
+        report.add_warning_condition(
+            "startup_files",
+            self.integrity_tracker().and_then(IntegrityTracker::startup_files_warning),
+        );
+        report.add_warning_condition(
+            "suspect_disk",
+            self.integrity_tracker().and_then(IntegrityTracker::suspect_disk_warning),
+        );
+        report
+            .add_warning_condition("scrub_failed", self.integrity_tracker().and_then(IntegrityTracker::scrub_warning));
     }
 
     /// Builds the node's status during a repair from the last saved cluster configuration. Returns `None` if no repair

@@ -11,26 +11,26 @@ use crate::replica::Replica;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// The shortest pause in commits that is logged. A pause is logged again whenever its length has quadrupled.
-const LOGGED_PAUSE_MIN: Duration = Duration::from_secs(1);
+const LOGGED_COMMIT_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Samples the replica's progress and logs pauses in commits. Never returns.
-pub(super) async fn log_pauses(replica: &Replica) {
-    let (mut applied, mut pending_since, mut log_after) = (None, None::<Instant>, LOGGED_PAUSE_MIN);
+pub(super) async fn log_commit_pauses(replica: &Replica) {
+    let (mut applied, mut pending_since, mut log_after) = (None, None::<Instant>, LOGGED_COMMIT_PAUSE_MIN);
     loop {
         let slept_at = Instant::now();
         sleep(SAMPLE_INTERVAL).await;
         let overslept = slept_at.elapsed().saturating_sub(SAMPLE_INTERVAL);
-        if overslept > LOGGED_PAUSE_MIN {
+        if overslept > LOGGED_COMMIT_PAUSE_MIN {
             tracing::warn!(
                 "this process did not run for {overslept:.1?}: check for CPU throttling, swapping or a paused machine"
             );
         }
         let status = replica.sequencer().status();
         let mut slow = stages::activities();
-        slow.retain(|activity| activity.began.elapsed() > LOGGED_PAUSE_MIN / 2);
+        slow.retain(|activity| activity.began.elapsed() > LOGGED_COMMIT_PAUSE_MIN / 2);
         slow.dedup_by_key(|activity| activity.description);
         let is_slow = |stage| slow.iter().any(|activity| activity.stage == stage);
-        let cause = pause_cause(
+        let cause = commit_pause_cause(
             &status,
             replica.sequencer().has_active_leader(),
             replica.gateway().queued_transaction_count() > 0,
@@ -53,10 +53,10 @@ pub(super) async fn log_pauses(replica: &Replica) {
             }
             Some(_) => {}
             None => {
-                if log_after > LOGGED_PAUSE_MIN && has_advanced {
+                if log_after > LOGGED_COMMIT_PAUSE_MIN && has_advanced {
                     tracing::info!("commits resumed after {pause_duration:.1?}");
                 }
-                (pending_since, log_after) = (cause.map(|_| Instant::now()), LOGGED_PAUSE_MIN);
+                (pending_since, log_after) = (cause.map(|_| Instant::now()), LOGGED_COMMIT_PAUSE_MIN);
             }
         }
     }
@@ -64,7 +64,7 @@ pub(super) async fn log_pauses(replica: &Replica) {
 
 /// Returns the processing stage that is blocking commits and a description of the cause, or `None` if no work is
 /// pending.
-fn pause_cause(
+fn commit_pause_cause(
     status: &Status,
     has_leader: bool,
     has_submissions: bool,
@@ -110,7 +110,7 @@ mod tests {
                 last_applied: id(5),
                 ..Status::default()
             };
-            let found = pause_cause(&status, has_leader, has_submissions, |stage| stage == slow);
+            let found = commit_pause_cause(&status, has_leader, has_submissions, |stage| stage == slow);
             assert_eq!(found.map(|(_, reason)| reason), expected);
         }
     }

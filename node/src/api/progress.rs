@@ -97,7 +97,11 @@ impl Api {
                 sleep(SAMPLE_INTERVAL).await;
             }
         };
-        tokio::join!(sampling_loop, self.poll_leader_log_end(&replica, &leader), super::pauses::log_pauses(&replica));
+        tokio::join!(
+            sampling_loop,
+            self.poll_leader_log_end(&replica, &leader),
+            super::pauses::log_commit_pauses(&replica)
+        );
     }
 
     /// Polls the leader for the end of its log. Otherwise, a follower that gets heartbeats but no entries could not

@@ -31,18 +31,18 @@ pub(crate) enum BatchConsumer {
 }
 
 impl Api {
-    pub(super) fn check_proof_health(&self, report: &mut HealthReport) {
+    pub(super) fn add_proof_conditions(&self, report: &mut HealthReport) {
         let state = self.replica().ok().map(|replica| replica.state());
-        let proofs = state.map(|state| state.proof_status());
-        report.add_warning("proof_refuted", proofs.as_ref().and_then(proof_refuted_warning));
-        report.add_warning("proof_inconclusive", proofs.as_ref().and_then(proof_inconclusive_warning));
-        report.add_warning(
+        let proofs = state.map(|state| state.proof_progress());
+        report.add_warning_condition("proof_refuted", proofs.as_ref().and_then(proof_refuted_warning));
+        report.add_warning_condition("proof_inconclusive", proofs.as_ref().and_then(proof_inconclusive_warning));
+        report.add_warning_condition(
             "proof_overdue",
             state.zip(proofs).and_then(|(state, proofs)| self.proof_overdue_warning(state, &proofs)),
         );
-        report.add_warning("proof_gap", state.and_then(|state| proof_gap_warning(state)));
-        report.add_warning("archive_overdue", self.archive_overdue_warning());
-        report.add_warning("pruning_held_back", state.and_then(|state| pruning_held_back_warning(state)));
+        report.add_warning_condition("proof_gap", state.and_then(|state| proof_gap_warning(state)));
+        report.add_warning_condition("archive_overdue", self.archive_overdue_warning());
+        report.add_warning_condition("pruning_held_back", state.and_then(|state| pruning_held_back_warning(state)));
     }
 
     /// Returns the number and age of the oldest retained batch that `consumer` has not yet attested or archived. The

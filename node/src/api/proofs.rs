@@ -210,7 +210,7 @@ impl Api {
     /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn proof_status(&self, consistency: Consistency) -> Result<convert::ProofStatus, Problem> {
         self.await_freshness(consistency).await?;
-        Ok(proof_status_to_wire(&self.replica()?.state().proof_status()))
+        Ok(proof_status_to_wire(&self.replica()?.state().proof_progress()))
     }
 }
 
@@ -222,7 +222,7 @@ pub(super) fn proof_status_to_wire(status: &ProofProgress) -> convert::ProofStat
             key: *key,
             last: progress.map(|progress| progress.last_attestation_hash),
             number: progress.map_or(0, |progress| progress.last_attestation_number),
-            last_batch: progress.map_or(0, |progress| progress.last_batch),
+            last_batch: progress.map_or(0, |progress| progress.last_attested_batch),
             proved: progress.map_or(0, |progress| progress.proved_batch_count),
             inconclusive: progress.map_or(0, |progress| progress.inconclusive_batch_count),
             alarm: progress.and_then(state::ProverProgress::reported_alarm).map(|it| (it.batch, it.description)),

@@ -111,7 +111,7 @@ impl ReaderIdentity {
 pub(super) struct VerifiedCredentials(Mutex<HashSet<ReadCredential>>);
 
 impl VerifiedCredentials {
-    fn filter_unverified(&self, credentials: &[ReadCredential]) -> Vec<ReadCredential> {
+    fn unverified_among(&self, credentials: &[ReadCredential]) -> Vec<ReadCredential> {
         let cache = self.0.lock();
         credentials.iter().filter(|credential| !cache.contains(*credential)).copied().collect()
     }
@@ -199,7 +199,7 @@ impl Api {
     }
 
     async fn verify_signatures(&self, credentials: &[ReadCredential]) -> Result<(), Problem> {
-        let unverified = self.0.verified_credentials.filter_unverified(credentials);
+        let unverified = self.0.verified_credentials.unverified_among(credentials);
         if unverified.is_empty() || is_injected(InjectedBug::ReadCredentialUnverified) {
             return Ok(());
         }

@@ -245,8 +245,9 @@ impl Api {
     /// Fails if this node cannot provide the requested read consistency in time.
     pub async fn asset_status(&self, asset: AssetType, consistency: Consistency) -> Result<AssetStatus, Problem> {
         self.await_freshness(consistency).await?;
-        let record =
-            self.read_visible_ledger(&ReaderIdentity::anonymous(), move |state| state.asset_record(&asset)).await?;
+        let record = self
+            .read_visible_ledger(&ReaderIdentity::anonymous(), move |state| state.asset_description_status(&asset))
+            .await?;
         Ok(AssetStatus::new(record.description, record.was_used_before_description))
     }
 
@@ -262,7 +263,7 @@ impl Api {
     ) -> Result<Option<SignedDescription>, Problem> {
         self.await_freshness(consistency).await?;
         let Some(found) = self
-            .read_visible_ledger(&ReaderIdentity::anonymous(), move |state| state.asset_record(&asset))
+            .read_visible_ledger(&ReaderIdentity::anonymous(), move |state| state.asset_description_status(&asset))
             .await?
             .description
         else {

@@ -31,7 +31,7 @@ const CLUSTER_CLOSED_MESSAGE: &str = "the ledger was restored from a backup, whi
 const CLUSTER_CLOSED_RETRY_DELAY: Duration = Duration::from_secs(5);
 const RESUBMISSION_VALIDITY_MS_MAX: u64 = 60_000;
 /// The maximum number of parties that the node status lists as blocked after a restore.
-const LISTED_PARTIES_MAX: usize = 100;
+const LISTED_BLOCKED_PARTIES_MAX: usize = 100;
 
 /// The result of resubmitting a signing policy change that was lost in a restore.
 enum ResubmissionOutcome {
@@ -243,10 +243,11 @@ impl Api {
 
     /// Adds health warnings if the cluster is closed or parties are blocked after a restore. The node stays ready,
     /// because operators, provers and joining nodes must reach it through load balancers.
-    pub(super) fn check_restore_hold(&self, report: &mut HealthReport) {
+    pub(super) fn add_restore_hold_conditions(&self, report: &mut HealthReport) {
         let hold = self.replica().ok().and_then(|replica| replica.state().restore_hold()).unwrap_or_default();
-        report.add_warning("restore_held", hold.blocks_all_parties.then(|| CLUSTER_CLOSED_MESSAGE.to_owned()));
-        report.add_warning("parties_blocked", blocked_parties_warning(&hold));
+        report
+            .add_warning_condition("restore_held", hold.blocks_all_parties.then(|| CLUSTER_CLOSED_MESSAGE.to_owned()));
+        report.add_warning_condition("parties_blocked", blocked_parties_warning(&hold));
     }
 }
 
@@ -258,7 +259,7 @@ pub(super) fn restore_hold_to_wire(hold: &RestoreHold) -> wire::RestoreHold {
         blocked: hold
             .awaited_changes_by_blocked_party
             .keys()
-            .take(LISTED_PARTIES_MAX)
+            .take(LISTED_BLOCKED_PARTIES_MAX)
             .map(|party| Bytes::copy_from_slice(party.as_bytes()))
             .collect(),
     }

@@ -259,7 +259,7 @@ impl Api {
             keep_history_ms: state.configuration().keep_history_ms,
             keep_references_ms: state.reference_retention_ms(),
             forgotten_references: state.head_and_pruned_references().1.map(Into::into),
-            proofs: Some((&proof_status_to_wire(&state.proof_status())).into()),
+            proofs: Some((&proof_status_to_wire(&state.proof_progress())).into()),
             protocol: u32::from(state.configuration().protocol.number()),
             protocol_newest: u32::from(state.newest_supported_protocol().number()),
             software_version: SOFTWARE_VERSION.to_owned(),

@@ -82,7 +82,7 @@ pub struct UpdateFilter {
 struct AuthorisedFilter {
     filter: UpdateFilter,
     /// Whether to send a batch even if the filter selects nothing in it.
-    sends_every_batch: bool,
+    sends_unmatched_batches: bool,
     /// Whether the filter is scoped to the reader's parties on a private ledger.
     is_party_scoped: bool,
     /// Whether the filter is permitted only while the ledger is not private.
@@ -97,7 +97,7 @@ impl AuthorisedFilter {
             let needs_open_ledger = !matches!(reader.visibility(true), Ok(Visibility::Everything));
             return Ok(Self {
                 filter,
-                sends_every_batch,
+                sends_unmatched_batches: sends_every_batch,
                 is_party_scoped: false,
                 needs_public_ledger: needs_open_ledger,
             });
@@ -106,7 +106,12 @@ impl AuthorisedFilter {
             filter.parties.clone_from(reader_parties);
         }
         filter.includes_unattributed_refunds = false;
-        Ok(Self { filter, sends_every_batch, is_party_scoped: true, needs_public_ledger: false })
+        Ok(Self {
+            filter,
+            sends_unmatched_batches: sends_every_batch,
+            is_party_scoped: true,
+            needs_public_ledger: false,
+        })
     }
 }
 
@@ -278,7 +283,7 @@ fn filter_batch(permitted: &AuthorisedFilter, decoded: &DecodedBatch) -> Option<
         records: if watch.includes_outcome_records { visible_records(permitted, decoded) } else { Vec::new() },
         head: update.head,
     };
-    let is_relevant = permitted.sends_every_batch
+    let is_relevant = permitted.sends_unmatched_batches
         || !(filtered_update.created.is_empty()
             && filtered_update.consumed.is_empty()
             && filtered_update.proposals.is_empty());

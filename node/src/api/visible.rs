@@ -151,7 +151,8 @@ impl VisibleLedger<'_> {
         with_body: bool,
     ) -> Result<Option<VisibleTransaction>, Problem> {
         let visibility = self.visibility()?;
-        let Some((batch, position)) = self.state.transaction(id).map_err(faults::from_state_fault)? else {
+        let Some((batch, position)) = self.state.transaction_batch_and_index(id).map_err(faults::from_state_fault)?
+        else {
             return Ok(None);
         };
         let Some(record) = batch.records.get(position).cloned() else { return Ok(None) };
@@ -363,8 +364,8 @@ impl VisibleLedger<'_> {
         self.state.asset_description(asset).map_err(faults::from_state_fault)
     }
 
-    pub(super) fn asset_record(&self, asset: &AssetType) -> Result<AssetDescriptionStatus, Problem> {
-        self.state.asset_record(asset).map_err(faults::from_state_fault)
+    pub(super) fn asset_description_status(&self, asset: &AssetType) -> Result<AssetDescriptionStatus, Problem> {
+        self.state.asset_description_status(asset).map_err(faults::from_state_fault)
     }
 
     pub(super) fn policies(&self, parties: &[Party]) -> Result<PolicySnapshot, Problem> {
@@ -391,7 +392,7 @@ impl VisibleLedger<'_> {
     }
 
     pub(super) fn attestation_count(&self) -> u64 {
-        self.state.proof_status().attestation_count
+        self.state.proof_progress().attestation_count
     }
 
     pub(super) fn attestations(&self, from: u64, limit: usize) -> Result<Vec<(u64, Bytes)>, Problem> {

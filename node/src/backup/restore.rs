@@ -20,7 +20,7 @@ use crate::data_dir::{LEDGER_DIRECTORY, LOG_DIRECTORY, data_dir_identity};
 /// A marker file that is present in a data directory until its restore is complete.
 const UNFINISHED_MARKER_FILE: &str = "RESTORE.unfinished";
 /// The human-readable content of the `RESTORE.unfinished` marker file.
-const MARKER_TEXT: &[u8] = b"A restore into this directory is incomplete.\n";
+const UNFINISHED_MARKER_TEXT: &[u8] = b"A restore into this directory is incomplete.\n";
 
 /// The settings of the node that a backup is restored into, which becomes the first node of a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,8 +107,10 @@ fn create_marker_file(data_dir: &Path) -> Result<(), BackupFault> {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return refuse_unfinished_restore(data_dir),
         Err(error) => return Err(io_fault("creating a file", &path)(error)),
     };
-    let write_result =
-        file.write_all(MARKER_TEXT).and_then(|()| file.sync_all()).map_err(io_fault("writing a file", &path));
+    let write_result = file
+        .write_all(UNFINISHED_MARKER_TEXT)
+        .and_then(|()| file.sync_all())
+        .map_err(io_fault("writing a file", &path));
     if write_result.is_err() {
         remove(&path)?;
     }
@@ -123,7 +125,7 @@ fn restore_files(
 ) -> Result<RestoreSummary, BackupFault> {
     let manifest = backup.manifest();
     let identity = data_dir_identity(manifest.cluster_name(), successor.node);
-    let state = backup.copy_and_open_state(&successor.data_dir.join(LEDGER_DIRECTORY), &identity, progress)?;
+    let state = backup.copy_and_roll_forward(&successor.data_dir.join(LEDGER_DIRECTORY), &identity, progress)?;
     let contents = summarise_state(&state);
     if contents.used_node_ids.contains(&successor.node) {
         return Err(id_reused_fault(successor.node, &contents.used_node_ids));

@@ -86,7 +86,7 @@ pub struct BackupContents {
     pub policy_count: u64,
     /// The number of verified transaction signatures. Verification covers every signature in the backup. A restore
     /// reports 0.
-    pub signature_count: u64,
+    pub verified_signature_count: u64,
     /// On a governed ledger, the hash of all state that determines outcomes. The governors sign this hash to approve a
     /// restore.
     pub state_hash: Option<ledger::Hash>,
@@ -201,10 +201,12 @@ impl Backup {
     pub fn policy_records_from(&self, first: Sequence) -> Result<Vec<PolicyRecord>, BackupFault> {
         let mut records = Vec::new();
         self.with_scratch_directory(None, |target| {
-            self.open_snapshot(target, SCRATCH_DATABASE_IDENTITY, &|_, _| {})?.visit_stored_policy_records(|record| {
-                records.extend((record.sequence >= first).then_some(record));
-                Ok(())
-            })
+            self.copy_and_open_snapshot(target, SCRATCH_DATABASE_IDENTITY, &|_, _| {})?.visit_stored_policy_records(
+                |record| {
+                    records.extend((record.sequence >= first).then_some(record));
+                    Ok(())
+                },
+            )
         })?;
         Ok(records)
     }
@@ -214,7 +216,7 @@ impl Backup {
     /// # Errors
     /// Fails if a file differs from the manifest, or the directory cannot be written.
     pub fn open_state(&self, directory: &Path) -> Result<LedgerState, BackupFault> {
-        self.open_snapshot(directory, SCRATCH_DATABASE_IDENTITY, &|_, _| {})
+        self.copy_and_open_snapshot(directory, SCRATCH_DATABASE_IDENTITY, &|_, _| {})
     }
 
     pub(super) fn lost_policy_changes(&self, restored: &Head) -> Result<LostPolicyChanges, BackupFault> {
@@ -244,7 +246,7 @@ impl Backup {
         seen: Option<&Head>,
         progress: BackupProgressCallback<'_>,
     ) -> Result<(BackupContents, bool), BackupFault> {
-        let state = self.open_snapshot(target, SCRATCH_DATABASE_IDENTITY, progress)?;
+        let state = self.copy_and_open_snapshot(target, SCRATCH_DATABASE_IDENTITY, progress)?;
         verify_policy_records(&state)?;
         let retained_signatures =
             verify_history_signatures(&state, self.manifest.snapshot_manifest().total_bytes(), progress)?;
@@ -262,7 +264,7 @@ impl Backup {
             .transpose()?;
         Ok((
             BackupContents {
-                signature_count: signatures,
+                verified_signature_count: signatures,
                 state_hash: point.map(|point| point.state),
                 ..summarise_state(&state)
             },
@@ -277,18 +279,18 @@ impl Backup {
     }
 
     /// Copies the files into a new database in `target`, owned by `identity`, and verifies the files and the state in them.
-    pub(super) fn copy_and_open_state(
+    pub(super) fn copy_and_roll_forward(
         &self,
         target: &Path,
         identity: &[u8],
         progress: BackupProgressCallback<'_>,
     ) -> Result<LedgerState, BackupFault> {
-        let state = self.open_snapshot(target, identity, progress)?;
+        let state = self.copy_and_open_snapshot(target, identity, progress)?;
         self.source.roll_forward(&state, progress)?;
         Ok(state)
     }
 
-    fn open_snapshot(
+    fn copy_and_open_snapshot(
         &self,
         target: &Path,
         identity: &[u8],
@@ -420,7 +422,7 @@ pub(super) fn summarise_state(state: &LedgerState) -> BackupContents {
         required_certificate_count: configuration.validators.required,
         prover_count: configuration.provers.keys.len(),
         policy_count: state.policy_summary().party_count,
-        signature_count: 0,
+        verified_signature_count: 0,
         state_hash: None,
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct ConnectivitySample {
     pub(super) leader: Option<(NodeId, Route)>,
     /// Whether a leader heartbeat has arrived within [`PEER_REPORT_LIFETIME`]. Heartbeats are used because a leader
     /// running an older release sends no connectivity probes.
-    pub(super) is_leader_running: bool,
+    pub(super) has_recent_leader_heartbeat: bool,
     pub(super) certificate_availability: CertificateAvailability,
 }
 
@@ -80,7 +80,7 @@ impl SampleStreak {
 #[derive(Debug, Default)]
 pub(super) struct FaultDetector {
     latest_sample: Option<ConnectivitySample>,
-    leader_link_down_streak: SampleStreak,
+    direct_leader_link_down_streak: SampleStreak,
     leader_unreachable_streak: SampleStreak,
     validators_missing_streak: SampleStreak,
     certificates_missing_streak: SampleStreak,
@@ -91,7 +91,7 @@ pub(super) struct FaultDetector {
 impl FaultDetector {
     pub(super) fn record_sample(&mut self, sample: Option<ConnectivitySample>, now: Instant) {
         let route = sample.as_ref().and_then(|sample| sample.leader.as_ref()).map(|(_, route)| route);
-        self.leader_link_down_streak.record_sample(route.is_some_and(|route| *route != Route::Direct), now);
+        self.direct_leader_link_down_streak.record_sample(route.is_some_and(|route| *route != Route::Direct), now);
         self.leader_unreachable_streak.record_sample(matches!(route, Some(Route::Broken { .. })), now);
         let supply =
             sample.as_ref().map_or(CertificateAvailability::Sufficient, |sample| sample.certificate_availability);
@@ -120,7 +120,7 @@ impl FaultDetector {
     }
 
     fn leader_fault(&self, now: Instant) -> Option<ConnectivityFault> {
-        self.leader_link_down_streak.sustained_since()?;
+        self.direct_leader_link_down_streak.sustained_since()?;
         let sample = self.latest_sample.as_ref()?;
         let (leader, route) = sample.leader.as_ref()?;
         let (impact, cause, effect) = match route {
@@ -132,7 +132,7 @@ impl FaultDetector {
             ),
             Route::Broken { cause } => {
                 let unreachable_since = self.leader_unreachable_streak.sustained_since()?;
-                let impact = if sample.is_leader_running {
+                let impact = if sample.has_recent_leader_heartbeat {
                     FaultImpact::LocalToNode
                 } else {
                     self.classify_impact(unreachable_since, now)
@@ -189,7 +189,11 @@ mod tests {
         CertificateAvailability::Insufficient { available_count: 1, required_count: 2 };
 
     fn sample(route: Route, supply: CertificateAvailability) -> ConnectivitySample {
-        ConnectivitySample { leader: Some((1, route)), is_leader_running: false, certificate_availability: supply }
+        ConnectivitySample {
+            leader: Some((1, route)),
+            has_recent_leader_heartbeat: false,
+            certificate_availability: supply,
+        }
     }
 
     /// Feeds `sample` to a fault detector 16 times, with a healthy peer during the first `peer_samples` steps. Returns
@@ -231,8 +235,10 @@ mod tests {
             let sample = sample(route, supply);
             assert_eq!(impact_timeline(&sample, peer_samples), expected, "{sample:?}, {peer_samples}");
         }
-        let with_heartbeats =
-            ConnectivitySample { is_leader_running: true, ..sample(broken, CertificateAvailability::Sufficient) };
+        let with_heartbeats = ConnectivitySample {
+            has_recent_leader_heartbeat: true,
+            ..sample(broken, CertificateAvailability::Sufficient)
+        };
         assert_eq!(impact_timeline(&with_heartbeats, 0), "........LLLLLLLL");
     }
 }

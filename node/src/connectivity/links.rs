@@ -32,7 +32,7 @@ struct PeerLink {
     /// The time at which a call that this peer relayed last failed.
     relay_failed_at: Option<Instant>,
     /// When a write for this peer was last lost on the direct link.
-    direct_write_lost_at: Option<Instant>,
+    direct_forward_lost_at: Option<Instant>,
     /// When this peer last responded to a probe, or was first probed.
     last_probe_response_at: Instant,
 }
@@ -59,7 +59,7 @@ impl PeerLinks {
         // Clear the record of a lost write once a probe has failed, because probes will then also detect when the link
         // recovers.
         let write_lost_at =
-            previous.filter(|link| link.reachable_members.is_ok()).and_then(|link| link.direct_write_lost_at);
+            previous.filter(|link| link.reachable_members.is_ok()).and_then(|link| link.direct_forward_lost_at);
         let responded_at = if reachable_members.is_ok() {
             Instant::now()
         } else {
@@ -72,7 +72,7 @@ impl PeerLinks {
                 round_trip: sent_at.elapsed(),
                 reachable_members,
                 relay_failed_at,
-                direct_write_lost_at: write_lost_at,
+                direct_forward_lost_at: write_lost_at,
                 last_probe_response_at: responded_at,
             },
         );
@@ -89,9 +89,9 @@ impl PeerLinks {
 
     /// Records that a write was lost on the direct link, so that the next calls use a relay. Probes are too small to
     /// detect every link fault.
-    pub(super) fn record_lost_write(&mut self, to: NodeId) {
+    pub(super) fn record_lost_forward(&mut self, to: NodeId) {
         if let Some(link) = self.0.get_mut(&to) {
-            link.direct_write_lost_at = Some(Instant::now());
+            link.direct_forward_lost_at = Some(Instant::now());
         }
     }
 
@@ -148,7 +148,7 @@ impl PeerLinks {
         let write_lost_at = self
             .0
             .get(&destination)?
-            .direct_write_lost_at
+            .direct_forward_lost_at
             .filter(|at| at.elapsed() < RELAY_FALLBACK_DURATION && !is_injected(InjectedBug::NoRelayToLeader))?;
         let relays =
             self.0.iter().filter(|(_, link)| link.can_reach(destination) && link.relay_failed_at < Some(write_lost_at));
@@ -186,7 +186,7 @@ mod tests {
     fn after_a_lost_write_each_relay_is_tried_and_then_the_direct_link() {
         let mut links = links_with_node_1_down(CallError::Timeout);
         links.record_probe(1, Instant::now(), Ok(Vec::new()));
-        links.record_lost_write(1);
+        links.record_lost_forward(1);
         let hops = [(); 3].map(|()| {
             let hop = links.first_hop(1);
             links.record_relay_failure(hop);

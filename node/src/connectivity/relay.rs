@@ -111,7 +111,7 @@ impl Transport for Connectivity {
             let connectivity = self.clone();
             let record = move |fault: &CallError| {
                 if method == Method::Forward && fault.may_have_run() {
-                    connectivity.0.links.send_modify(|links| links.record_lost_write(node));
+                    connectivity.0.links.send_modify(|links| links.record_lost_forward(node));
                 }
             };
             self.0.peers.call_node(node, address, method, body, timeout).inspect_err(record).boxed()

@@ -23,7 +23,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
 use validator::{PolicyValidationCost, PoolCapacity};
 
-use super::linger::{BUNDLE_WAIT_MAX, BUNDLE_WAIT_MIN, NEXT_SUBMISSION_WAIT};
+use super::linger::{LINGER_TIME_MAX, LINGER_TIME_MIN, NEXT_SUBMISSION_WAIT};
 use super::window::InFlightWindow;
 use super::{
     AdmissionRefusal, Gateway, GatewayInner, GatewayOptions, PendingSubmission, forward, traced, unauthorised,
@@ -66,17 +66,17 @@ pub(super) async fn bundle_submissions(
         }
         let (capacity, permit) = in_flight.acquire(options, window, capacity).await;
         let transactions_max =
-            bundle_size_limit(arrivals.len() + 1, capacity.idle_slots, options.bundle_transactions_max);
+            bundle_transaction_limit(arrivals.len() + 1, capacity.idle_bundle_slots, options.bundle_transactions_max);
         // Stop waiting for more submissions well before the first submission's deadline.
         let latest_close_time =
-            first_submission.deadline.checked_sub(2 * BUNDLE_WAIT_MAX).unwrap_or(previous_closed_at);
+            first_submission.deadline.checked_sub(2 * LINGER_TIME_MAX).unwrap_or(previous_closed_at);
         let linger_until = previous_closed_at
             + gateway.0.linger_estimator.linger_time().max(window.pacing_interval.unwrap_or_default());
         // In a multi-region cluster, do not wait for the previous bundle to complete, because that takes too long.
         let (wait_min, linger_bytes_max) = if window.pacing_interval.is_some() {
             (NEXT_SUBMISSION_WAIT, usize::MAX)
         } else {
-            (BUNDLE_WAIT_MIN, LINGERING_BUNDLE_BYTES_MAX)
+            (LINGER_TIME_MIN, LINGERING_BUNDLE_BYTES_MAX)
         };
         let close_time = latest_close_time.min(linger_until.max(Instant::now() + wait_min));
         let mut open = OpenBundle::new(first_submission, transactions_max, linger_bytes_max);
@@ -110,7 +110,7 @@ pub(super) async fn bundle_submissions(
 
 /// Returns the transaction limit for the next bundle, so that the waiting submissions are shared among the idle
 /// validators.
-fn bundle_size_limit(waiting: usize, idle: usize, max: usize) -> usize {
+fn bundle_transaction_limit(waiting: usize, idle: usize, max: usize) -> usize {
     if idle > 1 { waiting.div_ceil(idle).max(max / BUNDLE_SPLITS_MAX).clamp(1, max) } else { max }
 }
 
@@ -144,7 +144,7 @@ impl InFlightBundles {
     ) -> (PoolCapacity, InFlightPermit) {
         loop {
             let capacity = capacity();
-            let max = window.bundle_limit(options, capacity.total_slots);
+            let max = window.in_flight_bundle_limit(options, capacity.total_bundle_slots);
             if self.count.load(Ordering::Acquire) < max {
                 let before = self.count.fetch_add(1, Ordering::AcqRel);
                 assert!(before < max, "only one task takes the permits of a lane");
@@ -567,7 +567,8 @@ mod tests {
     /// Measures how many bundles may be in flight, given the number that the validators can process concurrently.
     async fn in_flight_limit(options: &GatewayOptions, validator_concurrency: usize) -> usize {
         let in_flight = Arc::new(InFlightBundles::default());
-        let capacity = || PoolCapacity { total_slots: validator_concurrency, idle_slots: validator_concurrency };
+        let capacity =
+            || PoolCapacity { total_bundle_slots: validator_concurrency, idle_bundle_slots: validator_concurrency };
         let mut permits = Vec::new();
         let mut waiting = loop {
             let mut next = Box::pin(in_flight.acquire(options, InFlightWindow::default(), capacity));
@@ -596,10 +597,13 @@ mod tests {
 
     #[test]
     fn waiting_transactions_are_split_among_idle_validators() {
-        assert_eq!([0, 1].map(|idle| bundle_size_limit(1_000, idle, 256)), [256, 256]);
-        assert_eq!([2, 4, 8].map(|idle| bundle_size_limit(512, idle, 256)), [256, 128, 64]);
-        assert_eq!(bundle_size_limit(10, 8, 256), 64);
-        assert_eq!(bundle_size_limit(10_000, 8, 256), 256);
-        assert_eq!([bundle_size_limit(9, 3, 8), bundle_size_limit(1, 3, 8), bundle_size_limit(1, 3, 1)], [3, 2, 1]);
+        assert_eq!([0, 1].map(|idle| bundle_transaction_limit(1_000, idle, 256)), [256, 256]);
+        assert_eq!([2, 4, 8].map(|idle| bundle_transaction_limit(512, idle, 256)), [256, 128, 64]);
+        assert_eq!(bundle_transaction_limit(10, 8, 256), 64);
+        assert_eq!(bundle_transaction_limit(10_000, 8, 256), 256);
+        assert_eq!(
+            [bundle_transaction_limit(9, 3, 8), bundle_transaction_limit(1, 3, 8), bundle_transaction_limit(1, 3, 1)],
+            [3, 2, 1]
+        );
     }
 }

@@ -221,7 +221,7 @@ pub(crate) fn has_membership_mismatch(signed: &SignedChange, members: &Members) 
 /// Locks out governor-signed changes on the leader, then commits a no-op entry to wait until all earlier proposals are
 /// applied. Returns the lock guard and the entry's id. The lock is local to this node, so it is effective only during
 /// that entry's term.
-pub(crate) async fn lock_settings(
+pub(crate) async fn lock_governed_settings(
     dependencies: &GatewayDependencies,
 ) -> Result<(MutexGuard<'_, ()>, EntryId), MemberFault> {
     let guard = dependencies.settings_lock.lock().await;

@@ -8,15 +8,15 @@ use std::time::Duration;
 use seams::saturating;
 
 /// The maximum time that a small bundle waits for more submissions.
-pub(super) const BUNDLE_WAIT_MAX: Duration = Duration::from_millis(25);
+pub(super) const LINGER_TIME_MAX: Duration = Duration::from_millis(25);
 /// The lower bound on how long a small bundle may wait for the previous bundle to complete. This is enough on a local
 /// network.
-pub(super) const BUNDLE_WAIT_MIN: Duration = Duration::from_millis(5);
+pub(super) const LINGER_TIME_MIN: Duration = Duration::from_millis(5);
 /// How long a small bundle waits for the previous bundle's clients to submit again.
 pub(super) const NEXT_SUBMISSION_WAIT: Duration = Duration::from_millis(1);
 const _: () = assert!(
-    NEXT_SUBMISSION_WAIT.as_micros() <= BUNDLE_WAIT_MIN.as_micros()
-        && BUNDLE_WAIT_MIN.as_micros() <= BUNDLE_WAIT_MAX.as_micros(),
+    NEXT_SUBMISSION_WAIT.as_micros() <= LINGER_TIME_MIN.as_micros()
+        && LINGER_TIME_MIN.as_micros() <= LINGER_TIME_MAX.as_micros(),
     "no wait of a bundle is longer than PAUSE_MAX"
 );
 /// The smoothing factor of the moving average of latency. Each new sample has a weight of one eighth.
@@ -65,7 +65,7 @@ impl LingerEstimator {
         let average = self.average_latency_micros.load(Ordering::Relaxed);
         let minimum = self.minimum_latency_micros.load(Ordering::Relaxed).max(1);
         let excess = average.saturating_sub(minimum);
-        Duration::from_micros(average.saturating_mul(excess).div_euclid(minimum)).min(BUNDLE_WAIT_MAX)
+        Duration::from_micros(average.saturating_mul(excess).div_euclid(minimum)).min(LINGER_TIME_MAX)
     }
 }
 
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn the_linger_time_grows_with_the_load_up_to_its_limit() {
         let [idle, light, busy, stuck] = [1, 3, 5, 10_000].map(linger_time_under_load);
-        assert_eq!([linger_time_after([]), idle, stuck], [Duration::ZERO, Duration::ZERO, BUNDLE_WAIT_MAX]);
+        assert_eq!([linger_time_after([]), idle, stuck], [Duration::ZERO, Duration::ZERO, LINGER_TIME_MAX]);
         assert!(light > Duration::from_millis(4) && busy > light * 2, "{light:?} {busy:?}");
     }
 

@@ -46,7 +46,7 @@ pub(super) fn start_bundle_span(submissions: &[PendingSubmission]) -> Span {
 
 /// Records when enough provers have attested a batch, if its trace is sampled.
 pub(super) fn trace_attestation(gateway: &Gateway, bundle: &Span, batch: u64) {
-    if !bundle.is_sampled() || gateway.0.dependencies.state.proof_status().required_prover_count == 0 {
+    if !bundle.is_sampled() || gateway.0.dependencies.state.proof_progress().required_prover_count == 0 {
         return;
     }
     let Ok(permit) = Arc::clone(&gateway.0.attestation_trace_permits).try_acquire_owned() else { return };
@@ -63,7 +63,7 @@ pub(super) fn trace_attestation(gateway: &Gateway, bundle: &Span, batch: u64) {
 /// Returns true once the batch is attested, false if the node stops.
 async fn wait_until_attested(gateway: &Gateway, batch: u64) -> bool {
     let mut attestations = gateway.0.dependencies.attestation_count.clone();
-    while gateway.0.dependencies.state.proof_status().attested_through_batch < batch {
+    while gateway.0.dependencies.state.proof_progress().attested_through_batch < batch {
         if attestations.changed().await.is_err() {
             return false;
         }

@@ -63,7 +63,9 @@ fn is_refusal_final(state: &LedgerState, members: &[RefusedTransaction<'_>]) -> 
         // Do not report a final rejection if the transaction has, or may have had, an outcome. A duplicate signed with
         // the new keys may be in the same batch, and a result other than `Rejected` means that an outcome may have been
         // pruned.
-        if *member.result != MemberResult::Rejected || state.transaction(&member.transaction.id())?.is_some() {
+        if *member.result != MemberResult::Rejected
+            || state.transaction_batch_and_index(&member.transaction.id())?.is_some()
+        {
             return Ok(false);
         }
         if is_injected(InjectedBug::RetiredKeyRejectionReportedAsFinal) {
@@ -112,11 +114,12 @@ impl RefusedTransaction<'_> {
 
     /// Returns the transaction's recorded outcome if the sender may see it, and otherwise an unknown outcome.
     fn outcome_or_unknown(&self, state: &LedgerState) -> Result<Decision, StateFault> {
-        let recorded_transaction = state.transaction(&self.transaction.id())?.filter(|(batch, position)| {
-            !state.is_private()
-                || is_injected(InjectedBug::UnauthorisedDuplicateDisclosed)
-                || batch.transaction_bytes(*position, state.limits()).as_deref() == Some(self.bytes)
-        });
+        let recorded_transaction =
+            state.transaction_batch_and_index(&self.transaction.id())?.filter(|(batch, position)| {
+                !state.is_private()
+                    || is_injected(InjectedBug::UnauthorisedDuplicateDisclosed)
+                    || batch.transaction_bytes(*position, state.limits()).as_deref() == Some(self.bytes)
+            });
         let outcome = recorded_transaction.and_then(|(batch, position)| {
             Some(Decision::Sequenced { record: batch.records.get(position)?.clone(), batch: batch.head.batch })
         });

@@ -12,7 +12,7 @@ use injected_bugs::{InjectedBug, is_injected};
 use seams::saturating;
 
 use super::GatewayOptions;
-use super::linger::BUNDLE_WAIT_MIN;
+use super::linger::LINGER_TIME_MIN;
 use crate::round_trips::SAME_REGION_RTT_MAX;
 
 /// The number of bytes that admission control counts as one unit of work. Processing 4 KiB costs about as much as one
@@ -26,7 +26,7 @@ pub(crate) const BULK_QUEUE_CAPACITY: u32 = 3 * 256;
 pub(crate) const LOW_LATENCY_QUEUE_CAPACITY: u32 = 128;
 /// The maximum number of extra in-flight bundles that compensate for network delay. The cap leaves permits for the
 /// bundles that are being processed.
-const BUNDLES_IN_TRANSIT_MAX: u32 = 40;
+const NETWORK_DELAY_EXTRA_BUNDLES_MAX: u32 = 40;
 
 /// The extra capacity that is added to the gateway's base in-flight limits, to account for network delay and for the
 /// number of busy validators. The default adds nothing.
@@ -45,7 +45,7 @@ impl InFlightWindow {
         if delay <= SAME_REGION_RTT_MAX || is_injected(InjectedBug::InFlightLimitIgnoresLatency) {
             return Self::default();
         }
-        let spacing = BUNDLE_WAIT_MIN.max(delay / BUNDLES_IN_TRANSIT_MAX);
+        let spacing = LINGER_TIME_MIN.max(delay / NETWORK_DELAY_EXTRA_BUNDLES_MAX);
         let extra_bundles = usize::try_from(delay.as_micros().div_ceil(spacing.as_micros())).unwrap_or_default();
         let pieces = extra_bundles.saturating_mul(options.bundle_transactions_max).min(spare_queue_capacity(options));
         Self {
@@ -72,7 +72,7 @@ impl InFlightWindow {
 
     /// Returns the limit on in-flight bundles per submission queue, given the number of bundles that the validators can
     /// process concurrently.
-    pub(super) fn bundle_limit(&self, options: &GatewayOptions, validator_concurrency: usize) -> usize {
+    pub(super) fn in_flight_bundle_limit(&self, options: &GatewayOptions, validator_concurrency: usize) -> usize {
         (options.bundles_in_flight_base_limit.max(validator_concurrency + 1) + self.extra_bundle_count)
             .min(options.bundles_in_flight_max)
     }
@@ -93,7 +93,10 @@ mod tests {
         let limits = |millis, queued_transactions_max| {
             let options = GatewayOptions { queued_transactions_max, ..GatewayOptions::default() };
             let window = InFlightWindow::for_network_delay(Duration::from_millis(millis), &options);
-            (window.bundle_limit(&options, 1), window.extra_bulk_capacity + window.extra_low_latency_capacity)
+            (
+                window.in_flight_bundle_limit(&options, 1),
+                window.extra_bulk_capacity + window.extra_low_latency_capacity,
+            )
         };
         assert_eq!([1, 70, 4_000].map(|millis| limits(millis, 16_384)), [(2, 0), (16, 3_584), (42, 10_240)]);
         assert_eq!([100, 1_000].map(|queue| limits(70, queue).1), [0, 104]);
@@ -105,7 +108,10 @@ mod tests {
         let limits = |millis, busy| {
             let window = InFlightWindow::for_network_delay(Duration::from_millis(millis), &options)
                 .with_busy_validators(busy, &options);
-            (window.bundle_limit(&options, 4), window.extra_bulk_capacity + window.extra_low_latency_capacity)
+            (
+                window.in_flight_bundle_limit(&options, 4),
+                window.extra_bulk_capacity + window.extra_low_latency_capacity,
+            )
         };
         assert_eq!([0, 1, 2, 4].map(|busy| limits(1, busy)), [(5, 0), (5, 0), (6, 512), (8, 1_536)]);
         assert_eq!([1, 4_000].map(|millis| limits(millis, 256)), [(64, 16_384 - 896); 2]);

@@ -16,10 +16,10 @@ use crate::api::Api;
 /// The shortest time between two log lines about refused calls.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-static REFUSED_CALLS: LazyLock<RefusedCalls> = LazyLock::new(RefusedCalls::default);
+static MISADDRESSED_CALLS: LazyLock<MisaddressedCalls> = LazyLock::new(MisaddressedCalls::default);
 
 #[derive(Debug, Default)]
-struct RefusedCalls {
+struct MisaddressedCalls {
     count: Counter,
     logged_at: Mutex<Option<Instant>>,
 }
@@ -33,25 +33,25 @@ impl Interceptor for LedgerIdentityInterceptor {
         let Some(requested) = Addressee::named_in(request.metadata())? else { return Ok(request) };
         let info = self.0.info();
         let local = Addressee::new(info.identity.cluster, self.0.incarnation().map(|it| *it.as_bytes()));
-        local.admit(&info.cluster_name, &requested).inspect_err(record_refusal)?;
+        local.admit(&info.cluster_name, &requested).inspect_err(record_misaddressed_call)?;
         Ok(request)
     }
 }
 
 /// How many calls this process has refused because they were for another ledger.
 pub(crate) fn misaddressed_call_count() -> u64 {
-    REFUSED_CALLS.count.get()
+    MISADDRESSED_CALLS.count.get()
 }
 
-fn record_refusal(problem: &Problem) {
+fn record_misaddressed_call(problem: &Problem) {
     if LedgerMismatch::of(problem).is_none() {
         return;
     }
-    REFUSED_CALLS.count.add(1);
-    let mut logged_at = REFUSED_CALLS.logged_at.lock();
+    MISADDRESSED_CALLS.count.add(1);
+    let mut logged_at = MISADDRESSED_CALLS.logged_at.lock();
     if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
         *logged_at = Some(Instant::now());
-        let (why, refused) = (&problem.message, REFUSED_CALLS.count.get());
+        let (why, refused) = (&problem.message, MISADDRESSED_CALLS.count.get());
         tracing::warn!(why, refused, "refused a client request for another ledger: check the clients' endpoints");
     }
 }

@@ -54,7 +54,7 @@ impl CosignableStatement for FirstDescription {
     }
 
     fn is_confirmed_by(&self, state: &LedgerState) -> bool {
-        let found = state.asset_record(&self.description.asset).ok().and_then(|record| record.description);
+        let found = state.asset_description_status(&self.description.asset).ok().and_then(|record| record.description);
         found.is_some_and(|found| asset_description_statement(state, found) == *self)
     }
 
@@ -174,7 +174,7 @@ impl HeadExchange {
     }
 
     /// Co-signs a peer's statement about an asset description or signing policy, if this replica's state confirms it.
-    pub(super) async fn serve_statement<S: CosignableStatement>(&self, body: &[u8]) -> Result<Bytes, CallError> {
+    pub(super) async fn serve_co_sign_request<S: CosignableStatement>(&self, body: &[u8]) -> Result<Bytes, CallError> {
         let refusal_error =
             |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };
         let statement = S::try_from_slice(body).ok().ok_or_else(|| refusal_error("the statement cannot be decoded"))?;

@@ -23,7 +23,7 @@ use super::{JsonResult, json_response};
 use crate::api::{Api, ReaderIdentity};
 
 /// The maximum number of asset descriptions in a receipt. Each description may need a call to every peer.
-const ASSET_DESCRIPTIONS_MAX: usize = 64;
+const RECEIPT_ASSET_DESCRIPTIONS_MAX: usize = 64;
 /// The maximum number of signing policies for which node signatures are collected concurrently for one receipt.
 const CONCURRENT_POLICY_STATEMENTS_MAX: usize = 16;
 
@@ -85,8 +85,10 @@ pub(super) async fn receipt(
     let received = status.body.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
     let policies = policy_statements(&api, received.as_ref(), receipt.record.sequence).await?;
     let assets = received.map(|received| assets_of(&received.transaction().body)).unwrap_or_default();
-    let requests =
-        assets.into_iter().take(ASSET_DESCRIPTIONS_MAX).map(|it| api.signed_asset_description(it, Consistency::Local));
+    let requests = assets
+        .into_iter()
+        .take(RECEIPT_ASSET_DESCRIPTIONS_MAX)
+        .map(|it| api.signed_asset_description(it, Consistency::Local));
     let descriptions: Vec<_> = try_join_all(requests).await?.into_iter().flatten().collect();
     let view = ReceiptView::from(&receipt).with_transaction(&receipt, status.body.as_deref());
     json_response(view.with_asset_descriptions(&descriptions).with_policies(&policies))

@@ -33,7 +33,7 @@ use crate::message_limits::{self, REQUEST_BYTES_MAX};
 
 /// The maximum number of submissions in a request, which bounds the size of the response. The request size limit is
 /// reached first unless the request contains empty submissions.
-const SUBMISSIONS_MAX: usize = 50_000;
+const SUBMISSIONS_PER_REQUEST_MAX: usize = 50_000;
 
 /// The body of a submit request: either one submission in `transactions`, or several in `submissions`.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -100,8 +100,9 @@ async fn handle_request(
     let metered_body = Body::new(api.message_limits().meter_single_message(body));
     let body = to_bytes(metered_body, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::to_problem(&fault))?;
     let request: SubmitBody = parse_json_body(&body)?;
-    if request.submissions.len() > SUBMISSIONS_MAX {
-        let message = format!("a request may contain at most {SUBMISSIONS_MAX} submissions: send several requests");
+    if request.submissions.len() > SUBMISSIONS_PER_REQUEST_MAX {
+        let message =
+            format!("a request may contain at most {SUBMISSIONS_PER_REQUEST_MAX} submissions: send several requests");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
     }
     let key_use = api.idempotency_keys().bind_key_to_payload(&format!("{client:?}"), headers, &[&body])?;

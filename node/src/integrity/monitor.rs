@@ -17,7 +17,7 @@ use super::IntegrityTracker;
 
 /// The maximum number of partly read files whose running hash a snapshot tracks. The limit exceeds the number of peers
 /// and backups that read concurrently.
-const PARTIAL_HASHES_MAX: usize = 8;
+const IN_PROGRESS_FILE_HASHERS_MAX: usize = 8;
 
 type KeyValuePairs = Vec<(Bytes, Bytes)>;
 
@@ -110,8 +110,8 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
         }))
     }
 
-    fn verify_startup_files(&self) -> Vec<String> {
-        self.inner.verify_startup_files()
+    fn startup_file_problems(&self) -> Vec<String> {
+        self.inner.startup_file_problems()
     }
 
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault> {
@@ -182,7 +182,7 @@ impl VerifyingSnapshot {
                 is_intact &= hasher.finalize() == entry.hash();
             } else {
                 partial_hashes.push_front((file.to_owned(), hasher));
-                partial_hashes.truncate(PARTIAL_HASHES_MAX);
+                partial_hashes.truncate(IN_PROGRESS_FILE_HASHERS_MAX);
             }
         }
         let path = self.directory().unwrap_or(Path::new("")).join(file);

@@ -26,7 +26,7 @@ pub(super) struct IntegrityRecord {
     pub(super) table_corruption: Option<String>,
     /// The first unresolved report of corruption in the log.
     pub(super) log_corruption: Option<String>,
-    pub(super) disk_history: DiskHistory,
+    pub(super) corruption_history: CorruptionHistory,
     /// The number of scrubs that have run to completion.
     pub(super) completed_scrub_count: u64,
     pub(super) last_scrub_end_unix_ms: Option<u64>,
@@ -39,7 +39,7 @@ pub(super) struct IntegrityRecord {
 
 /// The corruption incidents and repairs since an operator last cleared the disk warning.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct DiskHistory {
+pub(super) struct CorruptionHistory {
     pub(super) incident_count: u64,
     pub(super) last_corruption_report: String,
     pub(super) repair_count: u64,
@@ -99,12 +99,12 @@ impl IntegrityRecord {
     }
 
     pub(super) fn add_incident(&mut self, finding: String) {
-        self.disk_history.incident_count += 1;
-        self.disk_history.last_corruption_report = finding;
+        self.corruption_history.incident_count += 1;
+        self.corruption_history.last_corruption_report = finding;
     }
 
     pub(super) fn add_repair(&mut self, now_ms: u64) {
-        let history = &mut self.disk_history;
+        let history = &mut self.corruption_history;
         // Record the repaired corruption in the disk's incident history again, because an operator may have cleared
         // that history since the corruption was found.
         history.last_corruption_report = self.table_corruption.take().unwrap_or_default();
@@ -116,7 +116,7 @@ impl IntegrityRecord {
     }
 
     pub(super) fn has_too_many_repairs(&self, now_ms: u64) -> bool {
-        self.disk_history.recent_repair_times_ms.iter().filter(|at| at.abs_diff(now_ms) < DAY_MS).count()
+        self.corruption_history.recent_repair_times_ms.iter().filter(|at| at.abs_diff(now_ms) < DAY_MS).count()
             >= REPAIRS_PER_DAY_MAX
     }
 }

@@ -128,7 +128,7 @@ async fn run_pending_repair(options: &ReplicaOptions, dependencies: &RepairDepen
     let on_restart = is_small_cluster.then_some(RepairMode::Planned);
     let Some(mode) = integrity.pending_repair().or(on_restart) else { return Ok(false) };
     integrity.0.pending_repair.send_replace(Some(mode));
-    integrity.set_repair_activity("It is looking for a source to repair them from".to_owned());
+    integrity.set_repair_step_message("It is looking for a source to repair them from".to_owned());
     tracing::warn!(?mode, "repairing the tables; this node does not vote until that is finished");
     let outcome = async {
         integrity.require_repairable().map_err(ReplicaFault::Unrepairable)?;
@@ -139,7 +139,7 @@ async fn run_pending_repair(options: &ReplicaOptions, dependencies: &RepairDepen
         Ok(()) => Ok(true),
         Err(fault @ (ReplicaFault::Unrepairable(_) | ReplicaFault::LedgerState(_))) if mode == RepairMode::Planned => {
             tracing::warn!(%fault, "the repair was abandoned; continuing with the old tables");
-            integrity.set_repair_activity(format!("The last repair was abandoned, and will be retried: {fault}"));
+            integrity.set_repair_step_message(format!("The last repair was abandoned, and will be retried: {fault}"));
             integrity.state().abandoned_repair_count += 1;
             Ok(false)
         }
@@ -181,7 +181,7 @@ impl<'a> TableRepair<'a> {
             options.start_peers(transport, entropy, log, watch::channel(Arc::new(cluster)).1, applied_end).await?;
         let log_begin = LogExtent::read(&**log)?.begin_index;
         let log_begin = if is_injected(InjectedBug::RepairFromStaleSource) { log_begin.min(1) } else { log_begin };
-        integrity.state().repair_peers = Some(peers.clone());
+        integrity.state().peers_during_repair = Some(peers.clone());
         let fetcher = StateFetcher::new(options, peers.clone(), Arc::clone(compute));
         Ok(Self { options, dependencies, mode, peers, fetcher, first_log_index: log_begin })
     }
@@ -227,7 +227,7 @@ impl<'a> TableRepair<'a> {
             if let Some(progress) = self.fetcher.take_status_message() {
                 self.dependencies
                     .integrity
-                    .set_repair_activity(format!("The node needs a snapshot from a peer: {progress}"));
+                    .set_repair_step_message(format!("The node needs a snapshot from a peer: {progress}"));
             }
             sleep(LEASE_RENEWAL_INTERVAL).await;
         }
@@ -237,7 +237,7 @@ impl<'a> TableRepair<'a> {
         let (integrity, has_peers) = (&self.dependencies.integrity, !self.peers.known_addresses().is_empty());
         let (mut progress, mut waiting_since, mut has_tried_local) = (FetchProgress::default(), Instant::now(), false);
         loop {
-            self.peers.find_members().await;
+            self.peers.locate_members().await;
             let survey = PeerReports::collect(&self.peers, RepairPeerRequest::GetReport).await;
             has_source.send_replace(
                 self.mode == RepairMode::Planned || survey.repair_sources(self.first_log_index).count() > 0,
@@ -263,7 +263,7 @@ impl<'a> TableRepair<'a> {
             // Wait before reporting that no healthy peer is reachable, because peers need some time to confirm this
             // node's restart.
             if wait_duration >= LOCAL_REBUILD_FALLBACK_DELAY || obstacle != NO_HEALTHY_PEER_MESSAGE {
-                integrity.set_repair_activity(obstacle);
+                integrity.set_repair_step_message(obstacle);
             }
             sleep(RETRY_DELAY).await;
         }
@@ -326,7 +326,7 @@ impl<'a> TableRepair<'a> {
 impl Drop for TableRepair<'_> {
     fn drop(&mut self) {
         self.peers.stop_admitting_messages();
-        self.dependencies.integrity.state().repair_peers = None;
+        self.dependencies.integrity.state().peers_during_repair = None;
     }
 }
 
@@ -345,19 +345,19 @@ pub(super) async fn request_peer_state_export(
     let mut sources: Vec<_> = survey.repair_sources(log_begin).collect();
     sources.sort_by_key(|(_, report)| report.is_leader != is_governed);
     let attempt = if is_governed { 0 } else { progress.failed_attempt_count() };
-    let &(supplier, report) =
+    let &(exporting_node, report) =
         sources.iter().cycle().nth(attempt % sources.len().max(1)).ok_or(NO_HEALTHY_PEER_MESSAGE)?;
     let voters = survey.0.iter().map(|(node, (address, _))| (*node, address.clone())).collect();
     let goal = FetchParameters {
-        supplier,
-        is_supplier_leader: report.is_leader,
+        exporting_node,
+        is_exporting_node_leader: report.is_leader,
         log_index_min: log_begin.saturating_sub(1),
         members: Members { voters, ..Members::default() },
         is_repair: true,
     };
     let source_state = match is_governed {
         true => fetcher.locate_cosigned_state(&goal, progress).await,
-        false => fetcher.locate_state_on_supplier(&goal, progress).await,
+        false => fetcher.locate_state_on_exporting_node(&goal, progress).await,
     };
     source_state.map_err(|obstacle| format!("The node needs a snapshot from a peer: {obstacle}"))
 }
@@ -380,7 +380,7 @@ impl IntegrityTracker {
         {
             let mut state = self.state();
             state.persistent_record.add_repair(self.0.clock.unix_millis());
-            (state.abandoned_repair_count, state.repair_activity) = (0, None);
+            (state.abandoned_repair_count, state.repair_step_message) = (0, None);
         }
         self.save_or_warn();
         tracing::warn!("the tables are repaired, and the corrupt files are in ledger/quarantine; check the disk");
@@ -395,7 +395,7 @@ impl IntegrityTracker {
     /// Responds to a peer's probe during a repair, so that the peer can confirm this node's restart. Returns `None` if
     /// no repair is running.
     pub(crate) fn respond_to_probe(&self, body: Bytes) -> Option<BoxFuture<'static, Result<Bytes, CallError>>> {
-        let peers = self.state().repair_peers.clone()?;
+        let peers = self.state().peers_during_repair.clone()?;
         Some(
             async move {
                 peers.serve(Method::Status, PeerRequest::Probe, body, |_, _| async { Ok(peers.probe_response()) }).await

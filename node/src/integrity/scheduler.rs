@@ -54,7 +54,7 @@ pub(crate) async fn schedule_repairs(dependencies: SchedulerDependencies) {
         Instant::now() + doublings.map_or(Duration::ZERO, |doublings| REPAIR_BACKOFF_INITIAL * (1 << doublings));
     let quorum = loop {
         while !integrity.has_corruption() {
-            integrity.state().repair_activity = None;
+            integrity.state().repair_step_message = None;
             integrity.0.corruption_found.notified().await;
         }
         // Note the commit index. A peer counts as up to date if it has applied that entry by the end of the pause.
@@ -72,7 +72,7 @@ pub(crate) async fn schedule_repairs(dependencies: SchedulerDependencies) {
         match round.prepare_repair(&survey).await {
             Ok(quorum) if integrity.has_corrupt_tables() => break quorum,
             Ok(_) => {}
-            Err(obstacle) => integrity.set_repair_activity(obstacle),
+            Err(obstacle) => integrity.set_repair_step_message(obstacle),
         }
     };
     let other_healthy_count = quorum.healthy_voters.iter().filter(|node| **node != sequencer.id()).count();

@@ -138,7 +138,7 @@ impl Scrubber {
         while !self.is_new_scrub_requested() {
             let began = Instant::now();
             let step_result = self.integrity.run_blocking(&*self.compute, move |integrity| {
-                let step = Priority::Background.run(&mut item.verify_next_chunk);
+                let step = Priority::Background.run(&mut item.verify_next_bytes);
                 if let Some(fault) = step.as_ref().err().filter(|_| !is_injected(InjectedBug::ScrubFindingIgnored)) {
                     integrity.report_fault(item.kind, fault);
                 }

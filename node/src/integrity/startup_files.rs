@@ -61,8 +61,8 @@ impl IntegrityTracker {
         let Some(files) = self.state().startup_files.clone() else { return };
         let verify = move |integrity: &Self| {
             let tables = integrity.state().table_store.as_ref().and_then(Weak::upgrade);
-            let mut findings = tables.map(|tables| tables.verify_startup_files()).unwrap_or_default();
-            findings.extend(files.log.upgrade().iter().flat_map(|log| log.verify_startup_files()));
+            let mut findings = tables.map(|tables| tables.startup_file_problems()).unwrap_or_default();
+            findings.extend(files.log.upgrade().iter().flat_map(|log| log.startup_file_problems()));
             findings.extend(files.key_file_problem());
             let identity =
                 files.tls_files.map(|files| tls::Identity::serving(files, tls::Role::Node(integrity.0.node)));

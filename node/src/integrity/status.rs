@@ -5,7 +5,7 @@ use seams::Compute;
 use storage::StorageFault;
 
 use super::IntegrityTracker;
-use super::record::DiskHistory;
+use super::record::CorruptionHistory;
 
 impl IntegrityTracker {
     /// Whether there is unresolved corruption in the tables or the log.
@@ -26,9 +26,9 @@ impl IntegrityTracker {
                 .chain(&state.startup_file_faults)
                 .cloned()
                 .collect(),
-            incidents: record.disk_history.incident_count,
-            repairs: record.disk_history.repair_count,
-            last_finding: record.disk_history.last_corruption_report.clone(),
+            incidents: record.corruption_history.incident_count,
+            repairs: record.corruption_history.repair_count,
+            last_finding: record.corruption_history.last_corruption_report.clone(),
             is_repairing: self.is_repairing(),
             last_pass_age_ms: record.last_scrub_end_unix_ms.map(|at| self.0.clock.unix_millis().saturating_sub(at)),
             last_pass: record.completed_scrub_count,
@@ -50,7 +50,7 @@ impl IntegrityTracker {
     pub fn repair_status_message(&self) -> Option<String> {
         let state = self.state();
         state.persistent_record.table_corruption.as_ref()?;
-        Some(format!("node {}: the repair is not finished. {}", self.0.node, state.repair_activity.as_ref()?))
+        Some(format!("node {}: the repair is not finished. {}", self.0.node, state.repair_step_message.as_ref()?))
     }
 
     pub(crate) fn log_corruption_warning(&self) -> Option<String> {
@@ -70,9 +70,12 @@ impl IntegrityTracker {
 
     /// Returns a warning that the disk is suspect if the node has recovered from corruption.
     pub fn suspect_disk_warning(&self) -> Option<String> {
-        let DiskHistory {
-            incident_count: incidents, last_corruption_report: last_finding, repair_count: repairs, ..
-        } = self.state().persistent_record.disk_history.clone();
+        let CorruptionHistory {
+            incident_count: incidents,
+            last_corruption_report: last_finding,
+            repair_count: repairs,
+            ..
+        } = self.state().persistent_record.corruption_history.clone();
         (incidents > 0 && !self.has_corruption()).then(|| {
             format!(
                 "the node has recovered from corruption (findings: {incidents}, repairs: {repairs}), so its disk is suspect. Last \
@@ -85,7 +88,7 @@ impl IntegrityTracker {
     /// Clears the warning about resolved corruption, and resets the repair count. Unresolved corruption is still
     /// reported.
     pub(crate) async fn clear_resolved_corruption_warning(&self, compute: &dyn Compute) -> Result<(), StorageFault> {
-        self.state().persistent_record.disk_history = DiskHistory::default();
+        self.state().persistent_record.corruption_history = CorruptionHistory::default();
         self.run_blocking(compute, Self::save).await
     }
 }

@@ -20,7 +20,7 @@ use crate::network::{shared_link_transfer_time, slowest_link_transfer_time};
 const SUCCESSOR_SPEEDUP_FACTOR_MIN: u32 = 4;
 /// The maximum size of the test data that voters exchange to measure replication speed, in bytes. It equals the size of
 /// a full message of log entries.
-pub(super) const TRIAL_BYTES_MAX: u32 = 1 << 20;
+pub(super) const TRIAL_PAYLOAD_BYTES_MAX: u32 = 1 << 20;
 /// The multiplier for the stall timeout on congested links, where even a small message waits in deep queues.
 const CONGESTED_STALL_TIMEOUT_FACTOR: u32 = 3;
 /// The multiplier for the stall timeout when only a minority of voters is delayed and the leader can still replicate
@@ -205,7 +205,7 @@ impl LeaderObservations {
 /// Chooses the payload size and time limit of a replication trial. `standstill` is the time since the last commit, or
 /// zero while data is being transferred.
 fn plan_trial(wait: PendingWork, standstill: Duration, stall_timeout: Duration) -> ReplicationTrialPlan {
-    let bytes = wait.bytes.min(TRIAL_BYTES_MAX);
+    let bytes = wait.bytes.min(TRIAL_PAYLOAD_BYTES_MAX);
     let share = wait.age * bytes.max(1) / wait.bytes.max(1);
     // If the leader has transferred nothing, there is no throughput for a successor to beat. Allow a longer time limit
     // in that case, up to about the transfer time on the slowest supported link.

@@ -16,9 +16,9 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 5;
 
 /// For each voter, the number of consecutive failed leadership transfers to it, and the time of the last failure.
 #[derive(Debug, Default)]
-pub(crate) struct TransferHistory(Mutex<BTreeMap<NodeId, (u32, Instant)>>);
+pub(crate) struct FailedLeadershipTransfers(Mutex<BTreeMap<NodeId, (u32, Instant)>>);
 
-impl TransferHistory {
+impl FailedLeadershipTransfers {
     /// Whether `node` is still in its back-off period after a failed leadership transfer. `initial` is the back-off
     /// after the first failure.
     pub(super) fn is_backing_off(&self, node: NodeId, initial: Duration) -> bool {

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::decision::{
-    FollowerObservation, LeaderAction, LeaderObservations, PendingWork, ReplicationTrialPlan, TRIAL_BYTES_MAX,
+    FollowerObservation, LeaderAction, LeaderObservations, PendingWork, ReplicationTrialPlan, TRIAL_PAYLOAD_BYTES_MAX,
     decide_leader_action,
 };
 use super::trial::{self, DelayReport};
@@ -138,7 +138,7 @@ async fn publish_observations(
         // Cap reported delays at the age of the term, because this leader is not responsible for earlier delays.
         let clamp_to_term = |ms: u32| Duration::from_millis(ms.into()).min(log.term_elapsed);
         let undelivered_work = |report: &DelayReport| PendingWork {
-            age: clamp_to_term(report.undelivered_ms),
+            age: clamp_to_term(report.undelivered_age_ms),
             bytes: report.undelivered_bytes,
         };
         let follower = |(node, report): (&NodeId, &DelayReport)| {
@@ -250,7 +250,7 @@ impl LogProgress {
             // the oldest entry.
             let wait = |it: &LogSample| PendingWork {
                 age: self.term_elapsed.saturating_sub(it.sampled_at),
-                bytes: it.uncommitted_bytes.max(bytes.min(TRIAL_BYTES_MAX)),
+                bytes: it.uncommitted_bytes.max(bytes.min(TRIAL_PAYLOAD_BYTES_MAX)),
             };
             oldest.map(wait).unwrap_or_default()
         };

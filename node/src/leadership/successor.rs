@@ -24,10 +24,10 @@ pub(crate) const LEADERSHIP_OFFER_PREFIX: MessagePrefix = MessagePrefix(b"\xffle
 /// `PREFERRED_TRANSFER_BACKOFF`.
 const URGENT_TRANSFER_BACKOFF: Duration = Duration::from_secs(5);
 const PREFERRED_TRANSFER_BACKOFF: Duration = Duration::from_secs(60);
-/// The minimum timeout for a leadership offer to a slow voter. The maximum, [`SLOW_VOTER_TIMEOUT_MAX`], leaves time for
+/// The minimum timeout for a leadership offer to a slow voter. The maximum, [`SLOW_VOTER_OFFER_TIMEOUT_MAX`], leaves time for
 /// the transfer during a shutdown.
-const SLOW_VOTER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-const SLOW_VOTER_TIMEOUT_MAX: Duration = Duration::from_secs(2);
+const SLOW_VOTER_OFFER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const SLOW_VOTER_OFFER_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// How well a voter could lead, from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,9 +69,12 @@ pub(super) async fn choose_successor(leadership: &Leadership, reason: HandoverRe
     }
     let worst_acceptable = worst_acceptable?;
     let is_final = matches!(reason, HandoverReason::Removal | HandoverReason::Shutdown);
-    voters.retain(|node| is_final || !leadership.transfer_history.is_backing_off(*node, URGENT_TRANSFER_BACKOFF));
-    let time_limit =
-        leadership.sequencer.options().election_timeout_max.clamp(SLOW_VOTER_TIMEOUT_MIN, SLOW_VOTER_TIMEOUT_MAX);
+    voters.retain(|node| is_final || !leadership.failed_transfers.is_backing_off(*node, URGENT_TRANSFER_BACKOFF));
+    let time_limit = leadership
+        .sequencer
+        .options()
+        .election_timeout_max
+        .clamp(SLOW_VOTER_OFFER_TIMEOUT_MIN, SLOW_VOTER_OFFER_TIMEOUT_MAX);
     let offers: FuturesOrdered<_> =
         voters.iter().map(|node| offer_leadership(leadership, *node, reason, time_limit)).collect();
     let responses = offers.collect::<Vec<_>>().await.into_iter().zip(voters);
@@ -90,7 +93,7 @@ pub(super) async fn assess_fitness(leadership: &Leadership, node: NodeId, reason
     } else {
         URGENT_TRANSFER_BACKOFF
     };
-    if leadership.sequencer.is_unresponsive(node) || leadership.transfer_history.is_backing_off(node, backoff) {
+    if leadership.sequencer.is_unresponsive(node) || leadership.failed_transfers.is_backing_off(node, backoff) {
         return SuccessorFitness::Unavailable;
     }
     // Allow slightly less time than a candidate has to collect its votes in an election.
@@ -145,7 +148,10 @@ async fn offer_leadership(
 }
 
 /// Accepts or declines a leadership offer.
-pub(crate) async fn respond_to_offer(leadership: &Leadership, preferred_leaders: Option<Vec<NodeId>>) -> Bytes {
+pub(crate) async fn respond_to_leadership_offer(
+    leadership: &Leadership,
+    preferred_leaders: Option<Vec<NodeId>>,
+) -> Bytes {
     let accepts = preferred_leaders.is_some_and(|list| list.is_empty() || list == leadership.preferred_leaders)
         && !(leadership.has_corruption)()
         && leadership.head_exchange.last_divergence().is_none() && !leadership.demotion.is_active()

@@ -16,11 +16,11 @@ use sequencer::NodeId;
 use tokio::time::timeout;
 
 use super::Leadership;
-use super::decision::{ReplicationTrialPlan, ReplicationTrialResult, ReplicationTrialResults, TRIAL_BYTES_MAX};
+use super::decision::{ReplicationTrialPlan, ReplicationTrialResult, ReplicationTrialResults, TRIAL_PAYLOAD_BYTES_MAX};
 use crate::message_prefix::MessagePrefix;
 
-/// The prefix of a [`ProgressRequest`] and of its response.
-pub(crate) const PROGRESS_REQUEST_PREFIX: MessagePrefix = MessagePrefix(b"\xffprogress\x01");
+/// The prefix of a [`StallDiagnosisRequest`] and of its response.
+pub(crate) const STALL_DIAGNOSIS_PREFIX: MessagePrefix = MessagePrefix(b"\xffprogress\x01");
 /// The message prefix of the test data that voters exchange to measure replication speed.
 pub(crate) const TRIAL_DATA_PREFIX: MessagePrefix = MessagePrefix(b"\xfftrial\xff\x01");
 /// The padding added to the replication test data, to account for the headers and certificates that accompany a real
@@ -28,7 +28,7 @@ pub(crate) const TRIAL_DATA_PREFIX: MessagePrefix = MessagePrefix(b"\xfftrial\xf
 const TRIAL_PADDING_BYTES: usize = 512;
 
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
-pub(crate) enum ProgressRequest {
+pub(crate) enum StallDiagnosisRequest {
     /// Asks for a [`DelayReport`].
     ReportDelays { leader: NodeId },
     /// Asks the voter to replicate test data to the other voters, and to respond with its [`ReplicationTrialResult`].
@@ -38,7 +38,7 @@ pub(crate) enum ProgressRequest {
 /// A voter's report of bundles that it could not deliver to the leader, and of how long it has been disconnected.
 #[derive(Debug, Clone, Copy, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct DelayReport {
-    pub(super) undelivered_ms: u32,
+    pub(super) undelivered_age_ms: u32,
     pub(super) undelivered_bytes: u32,
     pub(super) disconnected_ms: u32,
     /// Whether the voter is sending data at a useful rate.
@@ -49,7 +49,7 @@ impl DelayReport {
     pub(super) fn measure(leadership: &Leadership, leader: NodeId) -> Self {
         let (time, bytes) = leadership.bundle_deliveries.backlog_age_and_bytes();
         Self {
-            undelivered_ms: saturating_millis(time),
+            undelivered_age_ms: saturating_millis(time),
             undelivered_bytes: saturating::to_u32(bytes),
             disconnected_ms: saturating_millis(leadership.connectivity.unreachable_duration(leader)),
             is_sending_data: leadership.link_activity.is_active(),
@@ -58,25 +58,26 @@ impl DelayReport {
 
     pub(super) async fn fetch(leadership: &Leadership, node: NodeId, time_limit: Duration) -> Option<Self> {
         let request =
-            PROGRESS_REQUEST_PREFIX.encode(&ProgressRequest::ReportDelays { leader: leadership.sequencer.id() });
+            STALL_DIAGNOSIS_PREFIX.encode(&StallDiagnosisRequest::ReportDelays { leader: leadership.sequencer.id() });
         Some(
-            PROGRESS_REQUEST_PREFIX
-                .decode(&call_peer(leadership, node, request, time_limit).await?)
-                .unwrap_or_default(),
+            STALL_DIAGNOSIS_PREFIX.decode(&call_peer(leadership, node, request, time_limit).await?).unwrap_or_default(),
         )
     }
 }
 
 /// Responds to a progress request. The response to an unknown request is empty.
-pub(crate) async fn respond_to_progress_request(leadership: &Leadership, request: Option<ProgressRequest>) -> Bytes {
+pub(crate) async fn respond_to_stall_diagnosis(
+    leadership: &Leadership,
+    request: Option<StallDiagnosisRequest>,
+) -> Bytes {
     match request {
-        Some(ProgressRequest::ReportDelays { leader }) => {
-            PROGRESS_REQUEST_PREFIX.encode(&DelayReport::measure(leadership, leader))
+        Some(StallDiagnosisRequest::ReportDelays { leader }) => {
+            STALL_DIAGNOSIS_PREFIX.encode(&DelayReport::measure(leadership, leader))
         }
-        Some(ProgressRequest::RunReplicationTrial { bytes, time_limit_ms }) => {
+        Some(StallDiagnosisRequest::RunReplicationTrial { bytes, time_limit_ms }) => {
             let plan =
                 ReplicationTrialPlan { payload_bytes: bytes, time_limit: Duration::from_millis(time_limit_ms.into()) };
-            PROGRESS_REQUEST_PREFIX.encode(&run_local_trial(leadership, plan).await)
+            STALL_DIAGNOSIS_PREFIX.encode(&run_local_trial(leadership, plan).await)
         }
         None => Bytes::new(),
     }
@@ -85,8 +86,8 @@ pub(crate) async fn respond_to_progress_request(leadership: &Leadership, request
 /// Makes all responsive voters replicate test data to each other concurrently, and collects their results.
 pub(super) async fn run_on_all_voters(leadership: &Leadership, plan: ReplicationTrialPlan) -> ReplicationTrialResults {
     let (sequencer, time_limit_ms) = (&leadership.sequencer, saturating_millis(plan.time_limit));
-    let request = PROGRESS_REQUEST_PREFIX
-        .encode(&ProgressRequest::RunReplicationTrial { bytes: plan.payload_bytes, time_limit_ms });
+    let request = STALL_DIAGNOSIS_PREFIX
+        .encode(&StallDiagnosisRequest::RunReplicationTrial { bytes: plan.payload_bytes, time_limit_ms });
     // Allow extra time for collecting the results, because this node's own links may be slow.
     let time_limit = plan.time_limit * 3 + sequencer.options().vote_timeout();
     let request_result = async |node: NodeId| {
@@ -94,7 +95,7 @@ pub(super) async fn run_on_all_voters(leadership: &Leadership, plan: Replication
             return Some((node, run_local_trial(leadership, plan).await));
         }
         let response = call_peer(leadership, node, request.clone(), time_limit).await?;
-        Some((node, PROGRESS_REQUEST_PREFIX.decode(&response)?))
+        Some((node, STALL_DIAGNOSIS_PREFIX.decode(&response)?))
     };
     let members = sequencer.status().members;
     let responsive_voters = members.voters.keys().copied().filter(|node| !sequencer.is_unresponsive(*node));
@@ -104,7 +105,7 @@ pub(super) async fn run_on_all_voters(leadership: &Leadership, plan: Replication
 async fn run_local_trial(leadership: &Leadership, plan: ReplicationTrialPlan) -> ReplicationTrialResult {
     let mut data = TRIAL_DATA_PREFIX.0.to_vec();
     data.resize(
-        usize::try_from(plan.payload_bytes.min(TRIAL_BYTES_MAX)).unwrap_or_default() + TRIAL_PADDING_BYTES,
+        usize::try_from(plan.payload_bytes.min(TRIAL_PAYLOAD_BYTES_MAX)).unwrap_or_default() + TRIAL_PADDING_BYTES,
         0,
     );
     let data = Bytes::from(data);

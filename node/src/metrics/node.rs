@@ -29,7 +29,7 @@ pub(super) struct NodeMetrics {
     incomplete_message_bytes: u64,
     /// The units of work waiting in the fair queue, and the number of submissions refused because no permits were
     /// available.
-    fair_queue_depth_and_refusals: (u64, u64),
+    fair_queue_backlog_and_refusal_count: (u64, u64),
     rate_limit_metrics: RateLimitMetrics,
     integrity: wire::IntegrityStatus,
     reported_backup_timestamp: Duration,
@@ -49,7 +49,7 @@ struct ReplicaMetrics {
     governance: GovernanceStatus,
     head: Head,
     head_signature_count: u64,
-    clock_deviation: Duration,
+    clock_deviation_from_median: Duration,
     unspent_output_count: u64,
     earliest_batch: u64,
     log: LogMetrics,
@@ -74,7 +74,7 @@ impl NodeMetrics {
             node_id: api.info().node,
             health: api.health(),
             incomplete_message_bytes: to_metric_value(api.message_limits().buffered_bytes()),
-            fair_queue_depth_and_refusals: api.fair_queue_backlog_and_refusal_count(),
+            fair_queue_backlog_and_refusal_count: api.fair_queue_backlog_and_refusal_count(),
             rate_limit_metrics: api.rate_limit_metrics(),
             integrity: api.integrity_tracker().map(IntegrityTracker::status).unwrap_or_default(),
             reported_backup_timestamp: Duration::from_millis(
@@ -98,7 +98,7 @@ impl ReplicaMetrics {
             required_certificate_count: u64::from(state.configuration().validators.required),
             governance: state.governance_status([]),
             head: state.head(),
-            clock_deviation: Duration::from_millis(replica.clocks().offset_from_median_ms().unsigned_abs()),
+            clock_deviation_from_median: Duration::from_millis(replica.clocks().offset_from_median_ms().unsigned_abs()),
             head_signature_count: to_metric_value(replica.newest_signed_head().signatures.len()),
             unspent_output_count: state.unspent_count(),
             earliest_batch: state.earliest_batch(),
@@ -106,7 +106,7 @@ impl ReplicaMetrics {
             overlay: state.overlay_metrics(),
             history_filter_bytes_and_percent_built: state.bloom_filter_bytes_and_percent_built(),
             disk: replica.disk_usage().await.ok(),
-            proof_progress: state.proof_status(),
+            proof_progress: state.proof_progress(),
             oldest_unattested_age: api
                 .oldest_pending_batch(BatchConsumer::Provers)
                 .map(|(_, age)| age)
@@ -133,7 +133,7 @@ impl Metrics for NodeMetrics {
             "Bytes of client requests that are still being received",
             self.incomplete_message_bytes,
         )?;
-        let (waiting, refused) = self.fair_queue_depth_and_refusals;
+        let (waiting, refused) = self.fair_queue_backlog_and_refusal_count;
         let help = "Work waiting for admission at the gateway, in units of one transaction or 4 KiB";
         writer.gauge("admission_waiting_pieces", help, waiting)?;
         writer.counter("admission_refused", "Submissions refused because they were not admitted in time", refused)?;
@@ -294,7 +294,8 @@ impl ReplicaMetrics {
             "On the leader: index of the last entry that each node is known to have",
             &replicated,
         )?;
-        let SequencerMetrics { log_bytes, proposed_bytes, snapshot_durations: snapshots } = self.sequencer;
+        let SequencerMetrics { log_bytes, pending_proposal_bytes: proposed_bytes, snapshot_durations: snapshots } =
+            self.sequencer;
         writer.bytes_gauge("raft_log", "Bytes of log entries that are not purged", log_bytes)?;
         let help = "On the leader: bytes of entries waiting to be committed";
         writer.bytes_gauge("raft_proposed", help, proposed_bytes)?;
@@ -310,7 +311,7 @@ impl ReplicaMetrics {
         writer.seconds_gauge("head_log_time", "Log time of the newest batch, in Unix time", log_time)?;
         writer.gauge("head_signatures", "Nodes that signed the newest signed head", self.head_signature_count)?;
         let help = "Difference between this node's clock and the median of all nodes' clocks";
-        writer.seconds_gauge("clock_deviation", help, self.clock_deviation)?;
+        writer.seconds_gauge("clock_deviation", help, self.clock_deviation_from_median)?;
         writer.gauge("live_outputs", "Unspent outputs", self.unspent_output_count)?;
         let help = "Age of the oldest retained batch that is waiting for attestation; 0 if there is none";
         writer.seconds_gauge("oldest_unattested_age", help, self.oldest_unattested_age)?;
@@ -473,8 +474,8 @@ impl ReplicaMetrics {
             "Bundles sent to an additional validator because another was slow",
             pool.hedged_request_count,
         )?;
-        writer.counter("pool_failures", "Failed calls to validators", pool.failure_count)?;
-        writer.counter("pool_refusals", "Calls refused by overloaded validators", pool.refusal_count)?;
+        writer.counter("pool_failures", "Failed calls to validators", pool.failed_call_count)?;
+        writer.counter("pool_refusals", "Calls refused by overloaded validators", pool.refused_call_count)?;
         writer.counter("pool_disagreements", "Bundles on which validators disagreed", pool.disagreement_count)?;
         writer.counter(
             "pool_convictions",
@@ -502,7 +503,11 @@ impl ReplicaMetrics {
             };
             proofs.progress_by_prover.iter().map(value).collect::<Vec<_>>()
         };
-        writer.gauges("prover_last_batch", "Last batch that each prover has attested", &series(|it| it.last_batch))?;
+        writer.gauges(
+            "prover_last_batch",
+            "Last batch that each prover has attested",
+            &series(|it| it.last_attested_batch),
+        )?;
         writer.gauges(
             "prover_proved_batches",
             "Batches that each prover has proved",
@@ -553,7 +558,7 @@ impl ReplicaMetrics {
         writer.counters(
             "validator_failed",
             "Failed calls to each validator",
-            &series(|validator| validator.failure_count),
+            &series(|validator| validator.failed_call_count),
         )
     }
 }

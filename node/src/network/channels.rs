@@ -58,7 +58,7 @@ impl TrafficClass {
     #[must_use]
     pub fn for_call(method: Method, body: &Bytes) -> Self {
         let request = PeerRequest::decode(method, body);
-        if request.carries_entries() && body.len() > CONTROL_CALL_BYTES_MAX {
+        if request.may_carry_log_entries() && body.len() > CONTROL_CALL_BYTES_MAX {
             Self::Replication
         } else {
             request.traffic_class()
@@ -130,7 +130,7 @@ impl Channels {
             }
         };
         let connection = PooledChannel { channel, progress, dialler, target, attempt_number: number };
-        match connection.dialler.tls().map(Connector::server_role) {
+        match connection.dialler.tls().map(Connector::last_server_role) {
             Some(found) if !expected.accepts(found) => {
                 self.discard(&connection);
                 Err(wrong_role_error(address, expected, found))
@@ -142,7 +142,7 @@ impl Channels {
     /// Removes a failed connection from the pool. The next call reconnects, even if other calls are still using the old
     /// connection.
     pub(crate) fn discard(&self, connection: &PooledChannel) {
-        connection.dialler.demote_address();
+        connection.dialler.demote_last_dialled_address();
         self.remove_attempt(&connection.target, connection.attempt_number);
     }
 

@@ -29,7 +29,7 @@ pub(super) const STREAM_BUFFER_MESSAGES: usize = 16;
 /// slowest supported link.
 const SMALL_CALL_BYTES_MAX: usize = 16 * 1024;
 /// How long the server may take to accept a stream on an existing connection.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// [`Transport`] over gRPC.
 #[derive(Debug, Clone, Default)]
@@ -123,7 +123,7 @@ impl GrpcTransport {
         let Wire { outgoing, incoming } = wire;
         let requests = ReceiverStream::new(outgoing).map(move |body| new_internal_message(method, body));
         let mut client = new_internal_client(connection.channel.clone());
-        let open_result = timeout(OPEN_TIMEOUT, client.stream(requests)).await;
+        let open_result = timeout(STREAM_OPEN_TIMEOUT, client.stream(requests)).await;
         let failure = match open_result {
             Ok(Ok(responses)) => {
                 let mut responses: Streaming<InternalMessage> = responses.into_inner();

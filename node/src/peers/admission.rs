@@ -26,11 +26,11 @@ impl Peers {
             // member that has not learned the incarnation yet, or an unknown peer that is forming its own cluster.
             let is_anonymous =
                 request.incarnation.is_none() && !self.applied_cluster().keys_by_node.contains_key(&request.from);
-            let may_ask = request.is_empty_node && method == Method::Status;
+            let may_ask = request.is_sender_empty && method == Method::Status;
             if is_anonymous && !may_ask && self.incarnation_from_state(&state).is_some() {
                 return Err(PeerRefusal::SenderUnconfirmed);
             }
-            let is_forming = request.incarnation.is_none() && request.to_key.is_none();
+            let is_forming = request.incarnation.is_none() && request.to_key_fingerprint.is_none();
             self.refuse_vote_if_log_empty(method, Some(request.from).filter(|_| is_forming))?;
             self.enforce_first_election_delay(&mut state, method, request.from)
         });
@@ -41,11 +41,11 @@ impl Peers {
         let refusal = admission.err();
         let mut response = Envelope { refusal, ..self.build_envelope(&state, request.from) };
         if let Some(PeerRefusal::Excluded(exclusion) | PeerRefusal::SenderRestarted(exclusion)) = refusal {
-            response.excluded_process_nonce_and_reason = Some((request.disk_lineage.current_start.nonce, exclusion));
+            response.excluded_process_nonce_and_reason = Some((request.disk_history.current_start.nonce, exclusion));
         }
         // Do not count or log refusals of the probes that this process sends to its own addresses.
         if let Some(refusal) =
-            refusal.filter(|_| request.disk_lineage.current_start != self.0.disk_lineage.current_start)
+            refusal.filter(|_| request.disk_history.current_start != self.0.disk_history.current_start)
         {
             self.0.refusal_log.record(refusal, Some((request.from, &request.address)));
         }
@@ -104,7 +104,7 @@ impl Peers {
         sender: NodeId,
     ) -> Result<(), PeerRefusal> {
         if method == Method::RaftAppend {
-            state.first_election.record_append(sender);
+            state.first_election_delay.record_append(sender);
         }
         let is_early = method == Method::RaftVote && !self.may_vote_for(state, sender);
         if is_early { Err(PeerRefusal::AwaitingVoters) } else { Ok(()) }
@@ -146,7 +146,8 @@ impl Peers {
             // Record the sender's address even from a misaddressed message, so that members that have swapped addresses
             // can find each other.
             let is_of_this_cluster = has_same_incarnation
-                || applied.keys_by_node.get(&envelope.from).map(Fingerprint::from) == Some(envelope.from_key);
+                || applied.keys_by_node.get(&envelope.from).map(Fingerprint::from)
+                    == Some(envelope.from_key_fingerprint);
             if matches!(refusal, PeerRefusal::WrongNode { .. }) && is_of_this_cluster {
                 let peer = state.peers.entry(envelope.from).or_default();
                 peer.address_hints_by_reporter.insert(envelope.from, Address::new(&envelope.address));
@@ -157,13 +158,13 @@ impl Peers {
             return Err(PeerRefusal::Excluded(Exclusion::Removed));
         }
         let peer = state.peers.entry(envelope.from).or_default();
-        self.check_sender_disk_lineage(peer, &applied, envelope)?;
-        peer.is_older_binary = false;
+        self.check_sender_disk_history(peer, &applied, envelope)?;
+        peer.lacks_envelope_support = false;
         let is_confirmed = self.confirm_sender_process(peer, &applied, envelope, callee.map(|(_, address)| address))?;
         // Check that the sender knows this node's incarnation or key, because a cluster that is still forming may
         // mistake a node of another cluster with the same name for its own member.
-        let knows_this_node =
-            has_same_incarnation || envelope.to_key == Some(Fingerprint::from(&self.0.dependencies.public_key));
+        let knows_this_node = has_same_incarnation
+            || envelope.to_key_fingerprint == Some(Fingerprint::from(&self.0.dependencies.public_key));
         // A node with an empty log adopts the sender's incarnation only if the sender made the call or knows this
         // node's key. A response alone does not show that this node belongs to the sender's cluster.
         let is_in_senders_cluster = || match self.log_end_index() {
@@ -176,7 +177,7 @@ impl Peers {
         }
         match envelope.excluded_process_nonce_and_reason {
             Some((nonce, claim))
-                if is_confirmed && knows_this_node && nonce == self.0.disk_lineage.current_start.nonce =>
+                if is_confirmed && knows_this_node && nonce == self.0.disk_history.current_start.nonce =>
             {
                 self.handle_exclusion_claim(state, envelope, claim)
             }
@@ -192,7 +193,7 @@ impl Peers {
             None => {
                 self.other_voters().contains(&envelope.from)
                     && self.applied_cluster().keys_by_node.get(&envelope.from).map(Fingerprint::from)
-                        == Some(envelope.from_key)
+                        == Some(envelope.from_key_fingerprint)
             }
         }
     }
@@ -243,14 +244,15 @@ impl Peers {
         let is_other_key = |known: Option<Fingerprint>, key| {
             incarnations.is_none() && known.is_some_and(|known| known != key) && checks_cluster
         };
-        if is_other_key(applied.keys_by_node.get(&envelope.from).map(Fingerprint::from), envelope.from_key) {
+        if is_other_key(applied.keys_by_node.get(&envelope.from).map(Fingerprint::from), envelope.from_key_fingerprint)
+        {
             return Err(PeerRefusal::KeyMismatch);
         }
         let (expected, found) = callee.map_or((envelope.to, self.id()), |callee| (callee, envelope.from));
         if (expected != found || envelope.to != self.id()) && !is_injected(InjectedBug::AddresseeUnchecked) {
             return Err(PeerRefusal::WrongNode { expected, found });
         }
-        if is_other_key(envelope.to_key, Fingerprint::from(&self.0.dependencies.public_key)) {
+        if is_other_key(envelope.to_key_fingerprint, Fingerprint::from(&self.0.dependencies.public_key)) {
             return Err(PeerRefusal::KeyMismatch);
         }
         Ok(())
@@ -258,13 +260,13 @@ impl Peers {
 
     /// Checks that the sender's disk was not rolled back or cloned, using the replicated disk registry and any newer
     /// state that this process has observed.
-    fn check_sender_disk_lineage(
+    fn check_sender_disk_history(
         &self,
         peer: &mut PeerState,
         applied: &AppliedCluster,
         envelope: &Envelope,
     ) -> Result<(), PeerRefusal> {
-        let disk = &envelope.disk_lineage;
+        let disk = &envelope.disk_history;
         if let Some((_, exclusion)) =
             peer.excluded_process_nonce_and_reason.filter(|(nonce, _)| *nonce == disk.current_start.nonce)
         {
@@ -315,7 +317,7 @@ impl Peers {
         envelope: &Envelope,
         responding_address: Option<&Address>,
     ) -> Result<bool, PeerRefusal> {
-        let (node, start) = (envelope.from, envelope.disk_lineage.current_start);
+        let (node, start) = (envelope.from, envelope.disk_history.current_start);
         let is_seen = peer.accepted_disk_and_log_end.as_ref().is_some_and(|(seen, _)| seen.current_start == start);
         if is_seen && responding_address.is_none() && peer.responding_address.is_some() {
             return Ok(true);
@@ -334,11 +336,11 @@ impl Peers {
             let log_end = peer
                 .accepted_disk_and_log_end
                 .as_ref()
-                .map_or(0, |(_, log_end)| envelope.disk_lineage.log_end_index.min(*log_end));
+                .map_or(0, |(_, log_end)| envelope.disk_history.log_end_index.min(*log_end));
             (peer.accepted_disk_and_log_end, peer.responding_address, peer.excluded_process_nonce_and_reason) =
-                (Some((envelope.disk_lineage.clone(), log_end)), None, None);
+                (Some((envelope.disk_history.clone(), log_end)), None, None);
             peer.advertised_address = Some(Address::new(&envelope.address));
-            self.0.member_started.notify_one();
+            self.0.new_member_process_signal.notify_one();
         }
         match responding_address {
             Some(address) if peer.responding_address.as_ref() != Some(address) => {
@@ -360,7 +362,7 @@ impl PeersState {
     pub(super) fn record_raft_exchange(&mut self, method: Method, envelope: &Envelope) {
         if matches!(method, Method::RaftAppend | Method::RaftVote | Method::RaftSnapshotChunk) {
             self.peers.entry(envelope.from).or_default().last_raft_process_start =
-                Some(envelope.disk_lineage.current_start);
+                Some(envelope.disk_history.current_start);
         }
     }
 }
@@ -372,12 +374,12 @@ impl PeerState {
         if self
             .accepted_disk_and_log_end
             .as_ref()
-            .is_some_and(|(seen, _)| seen.earlier_starts.contains(&envelope.disk_lineage.current_start))
+            .is_some_and(|(seen, _)| seen.earlier_starts.contains(&envelope.disk_history.current_start))
         {
             return PeerRefusal::SenderRestarted(Exclusion::StaleDisk(stale));
         }
         self.excluded_process_nonce_and_reason =
-            Some((envelope.disk_lineage.current_start.nonce, Exclusion::StaleDisk(stale)));
+            Some((envelope.disk_history.current_start.nonce, Exclusion::StaleDisk(stale)));
         PeerRefusal::Excluded(Exclusion::StaleDisk(stale))
     }
 }

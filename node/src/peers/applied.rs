@@ -11,7 +11,7 @@ use ledger::entry::Configuration;
 use ledger::governance::{GovernanceStatus, GovernedSettings, SignedChange};
 use ledger::protocol::Protocol;
 use sequencer::{AppliedPosition, Members, NodeId};
-use state::{DiskRecord, DiskStartupHistory, Incarnation, LedgerState, NodeStart, Registry};
+use state::{DiskRecord, DiskRegistry, DiskStartupHistory, Incarnation, LedgerState, NodeStart};
 
 use super::refusal::Exclusion;
 
@@ -25,7 +25,7 @@ pub struct AppliedCluster {
     /// The key of every node that has ever been a member.
     pub keys_by_node: BTreeMap<NodeId, Party>,
     /// The cluster's incarnation and the members' registered disks, from protocol 6 on.
-    pub disk_registry: Option<Registry>,
+    pub disk_registry: Option<DiskRegistry>,
     /// The index of the log entry that set the members.
     pub membership_index: Option<u64>,
     /// The ledger's governance status, including the settings that need the governors' signatures on a governed ledger.
@@ -39,7 +39,7 @@ pub(crate) struct StoredCluster {
     protocol: u8,
     encoded_applied_position: Option<Vec<u8>>,
     keys_by_node: BTreeMap<NodeId, Party>,
-    disk_registry: Option<Registry>,
+    disk_registry: Option<DiskRegistry>,
     governance: GovernanceStatus,
 }
 

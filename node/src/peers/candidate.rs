@@ -75,11 +75,11 @@ impl Peers {
         }
         // Knowing this node's key is not enough, because a node restored from a backup also knows the key, but regards
         // this node as removed.
-        let knows_this_member = response.to_key == Some(Fingerprint::from(&self.public_key()))
+        let knows_this_member = response.to_key_fingerprint == Some(Fingerprint::from(&self.public_key()))
             && response.refusal != Some(PeerRefusal::Excluded(Exclusion::Removed));
         let is_compatible = match response.incarnation {
             Some(_) => response.incarnation == self.incarnation(),
-            None => response.is_empty_node || knows_this_member,
+            None => response.is_sender_empty || knows_this_member,
         };
         if is_compatible { JoiningNodeCompatibility::Compatible } else { JoiningNodeCompatibility::OtherCluster }
     }

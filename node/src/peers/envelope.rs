@@ -30,15 +30,15 @@ pub(super) struct Envelope {
     pub(super) incarnation: Option<Incarnation>,
     /// Whether the sender has neither an incarnation nor a log. Such a node belongs to no cluster yet, and may request
     /// any cluster's status.
-    pub(super) is_empty_node: bool,
-    /// The fingerprint of the sender's key. Together with `to_key`, it distinguishes clusters that have no incarnation
+    pub(super) is_sender_empty: bool,
+    /// The fingerprint of the sender's key. Together with `to_key_fingerprint`, it distinguishes clusters that have no incarnation
     /// yet.
-    pub(super) from_key: Fingerprint,
-    pub(super) to_key: Option<Fingerprint>,
+    pub(super) from_key_fingerprint: Fingerprint,
+    pub(super) to_key_fingerprint: Option<Fingerprint>,
     /// The sender's advertised address.
     pub(super) address: String,
     /// The state of the sender's disk when its process started.
-    pub(super) disk_lineage: DiskStartupHistory,
+    pub(super) disk_history: DiskStartupHistory,
     pub(super) raft_vote_at_startup: (u64, NodeId),
     /// Notifies the recipient that a process with its node id is excluded from the cluster. The value is that process's
     /// start nonce and the reason.
@@ -118,11 +118,11 @@ impl Peers {
             to,
             cluster: inner.dependencies.identity.cluster,
             incarnation,
-            is_empty_node: incarnation.is_none() && self.log_end_index() == 0,
-            from_key: Fingerprint::from(&inner.dependencies.public_key),
-            to_key: self.applied_cluster().keys_by_node.get(&to).map(Fingerprint::from),
+            is_sender_empty: incarnation.is_none() && self.log_end_index() == 0,
+            from_key_fingerprint: Fingerprint::from(&inner.dependencies.public_key),
+            to_key_fingerprint: self.applied_cluster().keys_by_node.get(&to).map(Fingerprint::from),
             address: inner.options.address.as_str().to_owned(),
-            disk_lineage: inner.disk_lineage.clone(),
+            disk_history: inner.disk_history.clone(),
             raft_vote_at_startup: inner.raft_vote_at_startup,
             excluded_process_nonce_and_reason: state
                 .peers

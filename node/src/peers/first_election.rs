@@ -12,7 +12,7 @@ use sequencer::NodeId;
 use tokio::time::Instant;
 
 /// The maximum number of grace periods for which the first election waits for a voter that is still opening its disk.
-const STARTING_VOTER_GRACE_FACTOR: u32 = 10;
+const STARTING_VOTER_GRACE_PERIODS_MAX: u32 = 10;
 
 /// Tracks the voters' responses since startup, to decide when the first election may begin.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl FirstElectionDelay {
     pub(super) fn extend_deadline(&mut self) {
         if Instant::now() < self.deadline {
             self.deadline = (Instant::now() + self.grace_period)
-                .min(self.started_at + self.grace_period * STARTING_VOTER_GRACE_FACTOR);
+                .min(self.started_at + self.grace_period * STARTING_VOTER_GRACE_PERIODS_MAX);
         }
     }
 
@@ -134,7 +134,7 @@ mod tests {
         with_leader.stop_waiting();
         assert_eq!(eligible_candidates(&with_leader), [1, 2, 3]);
         missing.record_response(3, Some(10));
-        for halves in 1..=2 * STARTING_VOTER_GRACE_FACTOR {
+        for halves in 1..=2 * STARTING_VOTER_GRACE_PERIODS_MAX {
             opening.extend_deadline();
             assert!(eligible_candidates(&opening).is_empty());
             advance(GRACE / 2).await;

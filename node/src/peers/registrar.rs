@@ -7,7 +7,7 @@ use std::time::Duration;
 use ledger::Head;
 use ledger::protocol::Protocol;
 use sequencer::{NodeId, RaftRole, Sequencer, Status};
-use state::{DiskStartupHistory, Incarnation, RegistryUpdate};
+use state::{DiskRegistryUpdate, DiskStartupHistory, Incarnation};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -32,14 +32,14 @@ impl Peers {
                 let mut state = self.state();
                 let mut record = state.node_record.clone();
                 record.incarnation = record.incarnation.or(cluster.incarnation());
-                if cluster.registered_process_start(self.id()) == Some(self.0.disk_lineage.current_start) {
-                    record.process_starts = vec![self.0.disk_lineage.current_start];
+                if cluster.registered_process_start(self.id()) == Some(self.0.disk_history.current_start) {
+                    record.process_starts = vec![self.0.disk_history.current_start];
                 }
                 if record != state.node_record {
                     self.save_node_record(&record);
                     state.node_record = record;
                 }
-                if let Some(exclusion) = cluster.exclusion_reason(self.id(), &self.0.disk_lineage) {
+                if let Some(exclusion) = cluster.exclusion_reason(self.id(), &self.0.disk_history) {
                     self.exclude_self(&mut state, exclusion);
                 }
             }
@@ -79,7 +79,7 @@ impl Peers {
                 progress_due = Instant::now() + LOG_END_UPDATE_INTERVAL_MIN;
                 let incarnation =
                     self.incarnation().unwrap_or_else(|| Incarnation::random(&*self.0.dependencies.entropy));
-                let update = RegistryUpdate { incarnation, disk_history_and_log_end_by_node: disks }.encode();
+                let update = DiskRegistryUpdate { incarnation, disk_history_and_log_end_by_node: disks }.encode();
                 if let Err(fault) = sequencer.propose(update, Instant::now() + UPDATE_TIMEOUT).await {
                     tracing::debug!(%fault, "the registry is not updated yet");
                 }
@@ -87,7 +87,7 @@ impl Peers {
             // Wait for the next poll, a member's restart or a cluster change. All branches are cancel-safe.
             tokio::select! {
                 () = sleep(POLL_INTERVAL) => {}
-                () = self.0.member_started.notified() => {}
+                () = self.0.new_member_process_signal.notified() => {}
                 _ = applied.changed() => {}
             }
         }
@@ -98,7 +98,7 @@ impl Peers {
     fn record_acknowledged_log_ends(&self, status: &Status) -> BTreeMap<NodeId, (DiskStartupHistory, u64)> {
         let end =
             |stored: Option<u64>| stored.min(status.last_committed.map(|id| id.index)).map_or(0, |index| index + 1);
-        let mut disks = BTreeMap::from([(self.id(), (self.0.disk_lineage.clone(), end(status.synced_index)))]);
+        let mut disks = BTreeMap::from([(self.id(), (self.0.disk_history.clone(), end(status.synced_index)))]);
         let mut state = self.state();
         for (node, matched) in &status.match_index_by_node {
             if let Some((disk, log_end)) =

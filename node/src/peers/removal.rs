@@ -44,7 +44,7 @@ impl Peers {
 
     /// Asks the other voters in the background whether this node was removed, unless an inquiry is already running.
     pub(super) fn inquire_about_removal(&self, state: &mut PeersState) {
-        if std::mem::replace(&mut state.is_checking_removal, true) {
+        if std::mem::replace(&mut state.is_checking_own_removal, true) {
             return;
         }
         let peers = self.clone();
@@ -55,7 +55,7 @@ impl Peers {
                 peers.exclude_self(&mut peers.state(), Exclusion::Removed);
             }
             sleep(INQUIRY_PAUSE).await;
-            peers.state().is_checking_removal = false;
+            peers.state().is_checking_own_removal = false;
         }));
     }
 

@@ -96,7 +96,7 @@ impl Peers {
         }
         let peers = self.clone();
         drop(self.0.tasks.spawn(async move {
-            let is_found = peers.find_member(node, Some(claimed)).await;
+            let is_found = peers.locate_member(node, Some(claimed)).await;
             if let Some(start) = start {
                 peers.resolve_node_id_claim(node, start, is_found);
             }
@@ -125,15 +125,15 @@ impl Peers {
     }
 
     /// Searches for every other member once. Used while this node's sequencer is not running.
-    pub(crate) async fn find_members(&self) {
+    pub(crate) async fn locate_members(&self) {
         let mut other_members: Vec<NodeId> = self.applied_cluster().members.all().map(|(node, _)| node).collect();
         other_members.retain(|node| *node != self.id());
-        join_all(other_members.into_iter().map(|node| self.find_member(node, None))).await;
+        join_all(other_members.into_iter().map(|node| self.locate_member(node, None))).await;
     }
 
     /// Probes a member at its current address, and then at every other candidate address. Returns whether the member
     /// responded.
-    async fn find_member(&self, node: NodeId, claimed: Option<Address>) -> bool {
+    async fn locate_member(&self, node: NodeId, claimed: Option<Address>) -> bool {
         let Some((known, current)) = self.membership_address(node).zip(self.address_of(node)) else { return false };
         if self.probe(node, &current).await {
             return true;
@@ -169,7 +169,7 @@ impl Peers {
         tracing::info!(node, %address, was = %membership_address, "a member has a new address");
         self.state().peers.entry(node).or_default().pending_address_change =
             (address != membership_address).then_some((membership_address, address));
-        self.0.member_moved.notify_one();
+        self.0.member_address_change_signal.notify_one();
     }
 
     /// Returns whether `node` responds at address `at`.
@@ -184,10 +184,10 @@ impl Peers {
             Some(response) if response.refusal.is_some() => return true,
             Some(envelope) => ProbeResponse::try_from_slice(&message).ok().and_then(|response| {
                 let mut state = self.state();
-                state.first_election.record_response(node, Some(response.log_end_index));
+                state.first_election_delay.record_response(node, Some(response.log_end_index));
                 let requests_move = response.member_addresses.contains(&(node, envelope.address));
                 state.peers.entry(node).or_default().address_change_requested_by =
-                    requests_move.then_some(envelope.disk_lineage.current_start);
+                    requests_move.then_some(envelope.disk_history.current_start);
                 for (member, address) in response.member_addresses {
                     state
                         .peers
@@ -200,7 +200,7 @@ impl Peers {
             }),
             None => match self.handshake_with_older_binary(node, at, &message).await {
                 Some(handshake) => {
-                    self.state().first_election.record_response(node, None);
+                    self.state().first_election_delay.record_response(node, None);
                     handshake.http_address
                 }
                 None => return false,
@@ -222,7 +222,7 @@ impl Peers {
             if was_resolving
                 || matches!(response, Err(CallError::Refused { code, .. }) if code == ProblemKind::Starting.code())
             {
-                self.state().first_election.extend_deadline();
+                self.state().first_election_delay.extend_deadline();
             }
             if !was_resolving {
                 return response.ok();
@@ -248,7 +248,7 @@ impl Peers {
         let response = self.send_status_request(self.id(), at, self.wrap_in_envelope(0, &[])).await;
         response
             .and_then(|mut response| Envelope::take_from(&mut response))
-            .is_some_and(|it| it.disk_lineage.current_start == self.0.disk_lineage.current_start)
+            .is_some_and(|it| it.disk_history.current_start == self.0.disk_history.current_start)
     }
 
     /// Identifies the process that responds as `node` at an address. Unlike a probe, this does not accept the process
@@ -256,7 +256,7 @@ impl Peers {
     pub(super) async fn identify_process_at(&self, node: NodeId, at: &Address) -> Option<NodeStart> {
         let response =
             Envelope::take_from(&mut self.send_status_request(node, at, self.wrap_in_envelope(node, &[])).await?)?;
-        (response.from == node).then_some(response.disk_lineage.current_start)
+        (response.from == node).then_some(response.disk_history.current_start)
     }
 
     /// Probes the members, frequently while a member is missing or there is no leader, so that a removed node soon
@@ -276,7 +276,7 @@ impl Peers {
                 || !has_leader
                 || other_members.iter().any(|node| is_missing(*node) || sequencer.is_unresponsive(*node))
             {
-                join_all(other_members.iter().map(|node| self.find_member(*node, None))).await;
+                join_all(other_members.iter().map(|node| self.locate_member(*node, None))).await;
             }
             if !has_leader {
                 // Also probe the nodes in `--members`, because this node's membership may be empty or out of date.
@@ -294,12 +294,12 @@ impl Peers {
             }
             self.commit_address_changes(&sequencer).await;
             let voters = self.other_voters();
-            let pause = if self.state().first_election.is_waiting_for(voters.into_iter()) {
+            let pause = if self.state().first_election_delay.is_waiting_for(voters.into_iter()) {
                 FIRST_ELECTION_PROBE_PAUSE
             } else {
                 PROBE_ROUND_PAUSE
             };
-            drop(timeout(pause, self.0.member_moved.notified()).await);
+            drop(timeout(pause, self.0.member_address_change_signal.notified()).await);
         }
     }
 
@@ -324,6 +324,6 @@ impl Peers {
 
 impl PeerState {
     fn needs_probe(&self) -> bool {
-        self.http_address.is_none() || (self.responding_address.is_none() && !self.is_older_binary)
+        self.http_address.is_none() || (self.responding_address.is_none() && !self.lacks_envelope_support)
     }
 }

@@ -45,7 +45,7 @@ impl Peers {
         };
         let response = self.admit_request(method, &request);
         let wants_evidence = response.refusal == Some(PeerRefusal::Excluded(Exclusion::Removed))
-            && matches!(kind, PeerRequest::RemovalInquiry(_));
+            && matches!(kind, PeerRequest::RemovalEvidenceQuery(_));
         let message =
             if response.refusal.is_none() || wants_evidence { serve(kind, message).await? } else { Bytes::new() };
         Ok(response.wrap(&message))
@@ -101,14 +101,14 @@ impl Peers {
             return Err(CallError::Unreachable("this node no longer participates in the cluster".to_owned()));
         }
         if method == Method::RaftAppend {
-            state.first_election.stop_waiting();
+            state.first_election_delay.stop_waiting();
         }
         if method == Method::RaftVote && !self.may_vote_for(&state, self.id()) {
             return Err(PeerRefusal::AwaitingVoters.into());
         }
         let envelope = self.build_envelope(&state, node);
         let peer = state.peers.entry(node).or_default();
-        if !peer.is_older_binary || envelope.incarnation.is_some() {
+        if !peer.lacks_envelope_support || envelope.incarnation.is_some() {
             return Ok(RequestFraming::WithEnvelope(Box::new(envelope)));
         }
         // Clear the peer's recorded disk and address, because responses from an older binary do not identify the
@@ -122,7 +122,7 @@ impl Peers {
     pub(super) fn record_older_binary(&self, node: NodeId) -> bool {
         let mut state = self.state();
         let may_be_member = self.incarnation_from_state(&state).is_none();
-        state.peers.entry(node).or_default().is_older_binary = may_be_member;
+        state.peers.entry(node).or_default().lacks_envelope_support = may_be_member;
         may_be_member
     }
 

@@ -64,15 +64,17 @@ impl Replica {
                 )
                 .await)
             }
-            PeerRequest::LeadershipOffer(list) => Ok(leadership::respond_to_offer(self.leadership(), list).await),
-            PeerRequest::ReplicationProgress(request) => {
-                Ok(Box::pin(leadership::respond_to_progress_request(self.leadership(), request)).await)
+            PeerRequest::OfferLeadershipToVoter(list) => {
+                Ok(leadership::respond_to_leadership_offer(self.leadership(), list).await)
+            }
+            PeerRequest::StallDiagnosis(request) => {
+                Ok(Box::pin(leadership::respond_to_stall_diagnosis(self.leadership(), request)).await)
             }
             PeerRequest::ReplicationTrialData => {
                 self.sequencer().persist_commit_index().await;
                 Ok(Bytes::new())
             }
-            PeerRequest::RemovalInquiry(first_change) => {
+            PeerRequest::RemovalEvidenceQuery(first_change) => {
                 let (peers, state) = (self.peers().clone(), Arc::clone(self.state()));
                 Ok(offload(self.compute(), move || peers.removal_evidence(&state, first_change)).await)
             }

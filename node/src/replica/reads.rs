@@ -76,7 +76,7 @@ impl Replica {
     #[compiled_once]
     pub async fn receipt(&self, id: TransactionId, time_limit: Duration) -> Result<Option<Receipt>, StateFault> {
         let state = Arc::clone(self.state());
-        let found = offload(self.compute(), move || state.transaction(&id)).await?;
+        let found = offload(self.compute(), move || state.transaction_batch_and_index(&id)).await?;
         let Some(record) = found.and_then(|(batch, position)| batch.records.get(position).cloned()) else {
             return Ok(None);
         };

@@ -16,10 +16,10 @@ use crate::connectivity::{Connectivity, ConnectivityMonitor};
 use crate::gateway::{BundleWaiters, DeliveryTracker, Gateway, GatewayDependencies};
 use crate::heads::HeadExchange;
 use crate::integrity::{self, IntegrityTracker, RepairDependencies, SchedulerDependencies, Scrubber};
-use crate::leadership::{self, Demotion, Leadership, TransferHistory};
+use crate::leadership::{self, Demotion, FailedLeadershipTransfers, Leadership};
 use crate::network::LinkActivity;
 use crate::peers::AppliedCluster;
-use crate::restore_guard::RestoreGuard;
+use crate::restore_guard::RestoreConflictGuard;
 use crate::round_trips::RoundTrips;
 use crate::state_machine::LedgerMachine;
 use crate::state_transfer::{StateFetcher, StateTransfer, StateTransferDependencies};
@@ -71,7 +71,7 @@ impl Replica {
         }
         let state = state
             .with_flush_thresholds(options.flush_thresholds)
-            .with_bloom_filter_bytes_max(options.history_filter_bytes);
+            .with_bloom_filter_bytes_max(options.history_bloom_filter_bytes_max);
         let state = Arc::new(state.with_newest_supported_protocol(options.newest_supported_protocol)?);
         let ReplicaDependencies { transport: bare_transport, link_activity, compute, clock, entropy, log, integrity } =
             replica_dependencies.clone();
@@ -141,7 +141,7 @@ impl Replica {
             settings_lock: Arc::default(),
             round_trips: RoundTrips::default(),
             delivery_tracker: DeliveryTracker::default(),
-            restore_guard: RestoreGuard::start(&peers, &listed, Arc::clone(&bare_transport)),
+            restore_guard: RestoreConflictGuard::start(&peers, &listed, Arc::clone(&bare_transport)),
         };
         let gateway = Gateway::start(gateway, dependencies.clone(), bundle_waiters);
         let state_transfer = StateTransfer::start(StateTransferDependencies {
@@ -176,7 +176,7 @@ impl Replica {
             link_activity,
             has_corruption: bind_integrity_query(integrity.clone(), IntegrityTracker::has_corruption),
             preferred_leaders: options.preferred_leaders,
-            transfer_history: TransferHistory::default(),
+            failed_transfers: FailedLeadershipTransfers::default(),
             demotion: Demotion::default(),
         });
         let replica = Self(OpaqueArc::new(ReplicaInner {

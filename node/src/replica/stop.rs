@@ -21,7 +21,7 @@ impl Replica {
             },
             Some(fault) = wait_for_some(self.sequencer().watch_fatal_fault()) => (&fault).into(),
             Some(reason) = wait_for_some(self.0.state_transfer.watch_fatal_fault()) => reason,
-            Some(message) = wait_for_some(self.0.head_exchange.watch_divergence()) => StopReason::Diverged(message),
+            Some(message) = wait_for_some(self.0.head_exchange.watch_divergence_stop_reason()) => StopReason::Diverged(message),
             () = self.integrity().wait_for_planned_repair() => StopReason::PlannedRepair,
         }
     }

@@ -53,7 +53,7 @@ impl ConfiguredCluster {
     ///
     /// # Errors
     /// If this node lost its disk, or a member belongs to another cluster.
-    pub(super) async fn admit_empty_node(&self, transport: &dyn Transport) -> anyhow::Result<()> {
+    pub(super) async fn wait_until_safe_to_join(&self, transport: &dyn Transport) -> anyhow::Result<()> {
         if self.members.is_empty() {
             return Ok(());
         }

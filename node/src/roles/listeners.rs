@@ -22,7 +22,7 @@ impl Listeners {
         Ok(Self { grpc: bind(grpc, "--listen").await?, http: bind(http, "--http-listen").await? })
     }
 
-    pub(super) fn addresses(&self) -> std::io::Result<(SocketAddr, SocketAddr)> {
+    pub(super) fn grpc_and_http_addresses(&self) -> std::io::Result<(SocketAddr, SocketAddr)> {
         Ok((self.grpc.local_addr()?, self.http.local_addr()?))
     }
 

@@ -46,7 +46,7 @@ const _: () = assert!(
     "a stopping leader has the time to transfer leadership"
 );
 /// How long a stopping node waits for its log and its database to close.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+const STORAGE_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a starting node waits for the members' host names to resolve. The timeout allows for two unresponsive DNS
 /// servers.
 const DNS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
@@ -180,7 +180,7 @@ impl NodeResources {
         let key = load_or_create_node_key(&config)?;
         let identity = load_tls_identity(config.tls.as_ref(), Role::Node(config.id), config.grpc_listen_address)?;
         let listeners = Listeners::bind(config.grpc_listen_address, config.http_listen_address).await?;
-        let (grpc_address, http_address) = listeners.addresses()?;
+        let (grpc_address, http_address) = listeners.grpc_and_http_addresses()?;
         let cluster = ClusterId::of_name(&config.cluster);
         let address = advertised_address(config.advertised_grpc_address.as_deref(), grpc_address)?;
         let info = NodeInfo {
@@ -200,7 +200,7 @@ impl NodeResources {
         let (compute, clock) = (Arc::new(ThreadPool::new(config.compute_threads)?), clock(&config));
         tracing::info!(
             cache_bytes = config.database_options.block_cache_bytes,
-            filter_bytes = config.id_filter_bytes_max,
+            filter_bytes = config.history_filter_bytes_max,
             background_threads = config.database_options.background_thread_count,
             write_bytes_per_second = config.database_options.write_bytes_per_second,
             "storage settings"
@@ -273,7 +273,7 @@ impl NodeResources {
             if config.members.is_empty() && !config.may_initialize_cluster {
                 tracing::warn!("without --members, this node cannot check with its peers whether it has lost its disk");
             }
-            configured_cluster.admit_empty_node(&transport).await?;
+            configured_cluster.wait_until_safe_to_join(&transport).await?;
         }
         let (path, owner) = (config.data_dir.join(LOG_DIRECTORY), data_dir_identity(&config.cluster, config.id));
         let log = offload(&*self.compute, move || SegmentLog::open(&path, &owner, LogOptions::default())).await;
@@ -330,7 +330,7 @@ impl ReplicaRuntime {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        if timeout(CLOSE_TIMEOUT, wait_until_closed).await.is_err() {
+        if timeout(STORAGE_CLOSE_TIMEOUT, wait_until_closed).await.is_err() {
             tracing::warn!("stopping while the disks are still in use; nothing that was acknowledged is lost");
         }
     }
@@ -396,12 +396,12 @@ fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo
             ..PoolOptions::default()
         },
         validator_service: ServiceOptions::default(),
-        history_filter_bytes: config.id_filter_bytes_max,
+        history_bloom_filter_bytes_max: config.history_filter_bytes_max,
         flush_thresholds: FlushThresholds { row_count: config.flush_threshold_rows, ..FlushThresholds::default() },
         inline_entry_bytes_max: crate::state_machine::INLINE_ENTRY_BYTES_MAX,
         newest_supported_protocol: config.newest_supported_protocol,
         allowed_clock_jump_date_ms: config.confirmed_date_unix_ms,
-        accepted_state_hash: config.accepted_state_hash,
+        accepted_state_hash: config.trusted_snapshot_state_hash,
         expects_governors: config.expects_governed_ledger,
         scrub: config.scrub,
         preferred_leaders: config.preferred_leaders.clone(),

@@ -45,7 +45,7 @@ impl RunningValidator {
             .scope(async { load_tls_identity(config.tls.as_ref(), Role::Validator, config.grpc_listen_address) })
             .await?;
         let listeners = Listeners::bind(config.grpc_listen_address, config.http_listen_address).await?;
-        let (grpc_address, http_address) = listeners.addresses()?;
+        let (grpc_address, http_address) = listeners.grpc_and_http_addresses()?;
         let address = advertised_address(config.advertised_grpc_address.as_deref(), grpc_address)?;
         let identity = LedgerIdentity { cluster: ClusterId::of_name(&config.cluster), group: 0 };
         let mut options = ServiceOptions {
@@ -62,7 +62,7 @@ impl RunningValidator {
         let announce_status = AnnounceStatus::for_nodes(&nodes);
         let health = HealthMonitor::new(ProcessHealth::new(tls.clone()), {
             let status = announce_status.clone();
-            move |report| report.add_not_ready("validator_unused", status.check_accepted_by_any_node().err())
+            move |report| report.add_not_ready_condition("validator_unused", status.check_accepted_by_any_node().err())
         });
         drop(tasks.spawn(health.clone().log_changes()));
         let router = http::validator_router(&service, health);

@@ -29,7 +29,7 @@ pub(super) struct Lookahead {
     state: Arc<LedgerState>,
     compute: Arc<dyn Compute>,
     /// Entries up to this size are prepared inline, which costs less than waking a worker.
-    pub(super) inline_bytes_max: usize,
+    pub(super) inline_entry_bytes_max: usize,
     upcoming_entries: Mutex<BTreeMap<u64, Arc<UpcomingEntry>>>,
     /// Recently applied bundles. The next worker deallocates them, to save time on the applying thread.
     bundles_to_free: Mutex<Vec<DecodedBundle>>,
@@ -52,7 +52,7 @@ impl Lookahead {
         Arc::new(Self {
             state,
             compute,
-            inline_bytes_max,
+            inline_entry_bytes_max: inline_bytes_max,
             upcoming_entries: Mutex::default(),
             bundles_to_free: Mutex::default(),
         })
@@ -62,7 +62,7 @@ impl Lookahead {
     /// evicted to make room.
     pub(super) fn schedule(self: &Arc<Self>, index: u64, bytes: &Bytes) {
         let mut upcoming = self.upcoming_entries.lock();
-        if bytes.len() <= self.inline_bytes_max || upcoming.contains_key(&index) {
+        if bytes.len() <= self.inline_entry_bytes_max || upcoming.contains_key(&index) {
             return;
         }
         while upcoming.len() >= LOOKAHEAD_ENTRIES_MAX

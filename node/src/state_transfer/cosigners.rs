@@ -47,7 +47,8 @@ impl StateFetcher {
         );
         // Also try the leader's advertised address, because every address in `--members` may be out of date. Using that
         // address does not make the leader trusted.
-        untried_addresses.extend(self.peers.claimed_address_of(goal.supplier).map(|address| (goal.supplier, address)));
+        untried_addresses
+            .extend(self.peers.claimed_address_of(goal.exporting_node).map(|address| (goal.exporting_node, address)));
         let (mut tried, mut reachable, mut hint_rounds) = (BTreeSet::<(NodeId, Address)>::new(), BTreeMap::new(), 0);
         loop {
             tried.extend(untried_addresses.iter().cloned());
@@ -68,7 +69,7 @@ impl StateFetcher {
             }
             let trusted_nodes = self.trusted_keys_by_node(&status);
             let is_sought = |node: &NodeId| {
-                (trusted_nodes.contains_key(node) || *node == goal.supplier) && !reachable.contains_key(node)
+                (trusted_nodes.contains_key(node) || *node == goal.exporting_node) && !reachable.contains_key(node)
             };
             untried_addresses = hints.into_iter().filter(|hint| is_sought(&hint.0) && !tried.contains(hint)).collect();
             if status.changes == before.changes {
@@ -76,10 +77,10 @@ impl StateFetcher {
                 if untried_addresses.is_empty() {
                     // Try each missing node at every known address, because members may have swapped addresses since
                     // `--members` was written.
-                    let missing_nodes = trusted_nodes.keys().copied().chain([goal.supplier]).filter(is_sought);
+                    let missing_nodes = trusted_nodes.keys().copied().chain([goal.exporting_node]).filter(is_sought);
                     let guesses =
                         missing_nodes.flat_map(|node| tried.iter().map(move |(_, address)| (node, address.clone())));
-                    let needs_more = !reachable.contains_key(&goal.supplier) || reachable.len() < COSIGNERS_MIN;
+                    let needs_more = !reachable.contains_key(&goal.exporting_node) || reachable.len() < COSIGNERS_MIN;
                     untried_addresses = guesses.filter(|guess| needs_more && !tried.contains(guess)).collect();
                 }
                 if untried_addresses.is_empty() || hint_rounds > ADDRESS_DISCOVERY_ROUNDS_MAX {

@@ -10,7 +10,7 @@ use seams::priority::Priority;
 use seams::saturating;
 use seams::{Address, offload};
 use sequencer::{AppliedPosition, NodeId, TransferWindow};
-use state::{ChunkEntry, ChunkList, LedgerState, StateFault, StateImport, StatePart, hash_state_part};
+use state::{ChunkLengthAndHash, ExportChunkList, LedgerState, StateFault, StateImport, StatePart, hash_state_part};
 use tokio::time::{Instant, sleep};
 
 use super::fetch::{REPORT_INTERVAL, RETRY_PAUSE_MAX};
@@ -120,7 +120,7 @@ impl StateFetcher {
         index: u64,
         part: StatePart,
         hash: Hash,
-    ) -> Option<ChunkList> {
+    ) -> Option<ExportChunkList> {
         for _ in 0..CHUNK_ATTEMPTS_MAX {
             let mut responses = FuturesUnordered::new();
             for (position, (node, address)) in sources.iter().cloned().enumerate() {
@@ -151,7 +151,7 @@ impl StateFetcher {
         &self,
         sources: &mut [(NodeId, Address)],
         name: (u64, StatePart, u64),
-        entry: &ChunkEntry,
+        entry: &ChunkLengthAndHash,
     ) -> Option<Vec<u8>> {
         for _ in 0..CHUNK_ATTEMPTS_MAX {
             for _ in 0..sources.len() {
@@ -169,7 +169,7 @@ impl StateFetcher {
         &self,
         (node, address): &(NodeId, Address),
         (index, part, number): (u64, StatePart, u64),
-        entry: &ChunkEntry,
+        entry: &ChunkLengthAndHash,
     ) -> Option<Vec<u8>> {
         let (length, mut chunk) = (|bytes: &[u8]| saturating::to_u64(bytes.len()), Vec::new());
         while length(&chunk) < entry.length.min(CHUNK_BYTES_MAX) {
@@ -190,7 +190,7 @@ impl StateFetcher {
                 Some(_) | None => return None,
             }
         }
-        let (found, chunk) = offload(&*self.compute, move || (ChunkEntry::from_chunk(&chunk), chunk)).await;
+        let (found, chunk) = offload(&*self.compute, move || (ChunkLengthAndHash::from_chunk(&chunk), chunk)).await;
         (found == *entry && entry.length <= CHUNK_BYTES_MAX).then_some(chunk)
     }
 }

@@ -48,8 +48,8 @@ pub(crate) struct StateFetcher {
 pub(crate) struct FetchParameters {
     /// The node that is asked to export the state. This is normally the leader, but may be a follower during a repair.
     /// Parameters named `leader` in this module refer to this node.
-    pub(crate) supplier: NodeId,
-    pub(crate) is_supplier_leader: bool,
+    pub(crate) exporting_node: NodeId,
+    pub(crate) is_exporting_node_leader: bool,
     /// The index of a log entry that the fetched state must include.
     pub(crate) log_index_min: u64,
     /// Possible addresses of the members. Being listed here does not make a node trusted.
@@ -94,7 +94,7 @@ struct SignaturePoll {
 /// The information that carries over between attempts to fetch a state.
 #[derive(Debug, Default)]
 pub(crate) struct FetchProgress {
-    /// The number of attempts to fetch from a single supplier, excluding attempts that only waited for its hashes.
+    /// The number of attempts to fetch from a single exporting node, excluding attempts that only waited for its hashes.
     attempt_count: usize,
     are_peers_hashing: bool,
     /// The lowest log index of a state export that this node will accept. It is raised to skip an export that too few
@@ -191,7 +191,7 @@ impl StateFetcher {
         goal: &FetchParameters,
         progress: &mut FetchProgress,
     ) -> Result<DownloadableState, String> {
-        let (mut cosigners, leader) = (self.find_cosigners(goal).await, goal.supplier);
+        let (mut cosigners, leader) = (self.find_cosigners(goal).await, goal.exporting_node);
         cosigners.out_of_sync_nodes = self.find_out_of_sync_members(&cosigners, leader, progress).await;
         let has_enough_cosigners = cosigners.available_count() >= COSIGNERS_MIN;
         let index_min = if has_enough_cosigners {
@@ -200,15 +200,18 @@ impl StateFetcher {
             goal.log_index_min
         };
         let request = match has_enough_cosigners {
-            true if goal.is_supplier_leader => StateRequest::ExportOnAllMembers { log_index_min: index_min },
+            true if goal.is_exporting_node_leader => StateRequest::ExportOnAllMembers { log_index_min: index_min },
             false if !goal.is_repair => StateRequest::ExportOfferedSnapshot,
             true | false => StateRequest::ExportCurrentState { log_index_min: index_min },
         };
-        let supplier =
-            if goal.is_supplier_leader { format!("the leader, node {leader},") } else { format!("node {leader}") };
+        let node_label = if goal.is_exporting_node_leader {
+            format!("the leader, node {leader},")
+        } else {
+            format!("node {leader}")
+        };
         let Some(address) = cosigners.reachable_nodes.get(&leader) else {
             return Err(format!(
-                "{supplier} is unreachable or does not report a ledger with governors. Check --members, and \
+                "{node_label} is unreachable or does not report a ledger with governors. Check --members, and \
                  --governed or --accept-state if they are set"
             ));
         };
@@ -217,7 +220,7 @@ impl StateFetcher {
             if response.is_some() {
                 progress.record_no_newer_export();
             }
-            return Err(format!("{supplier} has not copied its state. If this persists, transfer leadership"));
+            return Err(format!("{node_label} has not copied its state. If this persists, transfer leadership"));
         };
         let decide = |poll: &SignaturePoll| {
             poll.cosigned_plan().or_else(|| poll.operator_accepted_plan(leader, self.accepted_state_hash?))
@@ -230,14 +233,14 @@ impl StateFetcher {
         Ok(DownloadableState { log_index: index, plan, addresses: cosigners.reachable_nodes })
     }
 
-    /// Finds a downloadable state on `goal.supplier` alone, without co-signers. On a ledger without governors, one
+    /// Finds a downloadable state on `goal.exporting_node` alone, without co-signers. On a ledger without governors, one
     /// member is trusted, just as for a Raft snapshot.
-    pub(crate) async fn locate_state_on_supplier(
+    pub(crate) async fn locate_state_on_exporting_node(
         &self,
         goal: &FetchParameters,
         progress: &mut FetchProgress,
     ) -> Result<DownloadableState, String> {
-        let (node, index_min) = (goal.supplier, goal.log_index_min);
+        let (node, index_min) = (goal.exporting_node, goal.log_index_min);
         let no_export = || format!("node {node} has not copied its state; see its log for the cause");
         progress.attempt_count += 1;
         let address = goal.members.address(node).ok_or_else(no_export)?;
@@ -247,14 +250,14 @@ impl StateFetcher {
         let reachable_nodes = BTreeMap::from([(node, address.clone())]);
         let cosigners =
             Cosigners { trusted_keys_by_node: BTreeMap::new(), reachable_nodes, out_of_sync_nodes: BTreeSet::new() };
-        let poll = self.poll_while_hashing(&cosigners, node, index, &|poll| poll.leader_plan(node)).await;
+        let poll = self.poll_while_hashing(&cosigners, node, index, &|poll| poll.plan_from_leader_hashes(node)).await;
         if !poll.hashing_nodes.is_empty() {
             (progress.attempt_count, progress.are_peers_hashing) = (progress.attempt_count - 1, true);
             return Err(format!("node {node} is verifying its own copy of the state"));
         }
         Ok(DownloadableState {
             log_index: index,
-            plan: poll.leader_plan(node).ok_or_else(no_export)?,
+            plan: poll.plan_from_leader_hashes(node).ok_or_else(no_export)?,
             addresses: cosigners.reachable_nodes,
         })
     }
@@ -380,19 +383,20 @@ impl SignaturePoll {
     /// Returns a plan to download the leader's whole state, if its ledger hash equals the hash that the operator has
     /// accepted.
     fn operator_accepted_plan(&self, leader: NodeId, accepted: Hash) -> Option<FetchPlan> {
-        self.leader_plan(leader).filter(|plan| plan.get(&StatePart::Ledger).is_some_and(|(hash, _)| *hash == accepted))
+        self.plan_from_leader_hashes(leader)
+            .filter(|plan| plan.get(&StatePart::Ledger).is_some_and(|(hash, _)| *hash == accepted))
     }
 
-    fn leader_plan(&self, leader: NodeId) -> Option<FetchPlan> {
+    fn plan_from_leader_hashes(&self, leader: NodeId) -> Option<FetchPlan> {
         let hashes = &self.leader_hashes.as_ref()?.hashes;
         StatePart::ALL.into_iter().map(|part| Some((part, (*hashes.get(&part)?, vec![leader])))).collect()
     }
 
     fn describe_blocking_reason(&self, cosigners: &Cosigners, goal: &FetchParameters, index: u64) -> String {
         let (leader, origin) = match goal.is_repair {
-            true => (goal.supplier, format!("after log entry {index}")),
+            true => (goal.exporting_node, format!("after log entry {index}")),
             false => (
-                goal.supplier,
+                goal.exporting_node,
                 "in that node's last snapshot, which you can refresh by running `seriatim admin snapshot` on \
                      that node"
                     .to_owned(),

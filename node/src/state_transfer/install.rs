@@ -35,8 +35,8 @@ impl StateTransfer {
     async fn fetch_and_install(&self, offer: &StateOffer, progress: &mut FetchProgress) -> Result<(), String> {
         let StateTransferDependencies { fetcher, state, sequencer, .. } = &self.dependencies;
         let goal = FetchParameters {
-            supplier: offer.leader(),
-            is_supplier_leader: true,
+            exporting_node: offer.leader(),
+            is_exporting_node_leader: true,
             log_index_min: offer.last_log_index,
             members: offer.members.clone(),
             is_repair: false,

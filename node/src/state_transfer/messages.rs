@@ -10,7 +10,7 @@ use ledger::signature::{Signature, SignatureClaim, SigningKey, message};
 use ledger::{ClusterId, Party};
 use seams::{Address, Method, Transport};
 use sequencer::NodeId;
-use state::{ChunkList, StateHashes, StatePart};
+use state::{ExportChunkList, StateHashes, StatePart};
 
 use super::StateFetcher;
 use crate::message_prefix::MessagePrefix;
@@ -71,7 +71,7 @@ pub(super) enum StateResponse {
     /// The node has not applied the requested log entry yet.
     EntryNotYetApplied,
     HashingInProgress,
-    ChunkList(ChunkList),
+    ChunkList(ExportChunkList),
     ChunkPiece(Vec<u8>),
     /// The node does not have the requested data.
     NotFound,

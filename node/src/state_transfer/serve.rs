@@ -15,7 +15,7 @@ use super::StateTransfer;
 use super::messages::{CHUNK_PIECE_BYTES_MAX, STATE_TRANSFER_PREFIX, SignedStateHashes, StateRequest, StateResponse};
 
 /// How long the leader waits for the commit of the entry that makes the members export their state.
-const EXPORT_ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
+const EXPORT_ENTRY_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum interval between entries that trigger a state export, each of which costs every member a flush.
 const EXPORT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The time without a request after which state exports are removed. The check runs at the same interval, so removal
@@ -100,7 +100,7 @@ impl StateTransfer {
             }
             *last_proposed_at = Some(Instant::now());
             if sequencer
-                .propose(Bytes::from_static(SNAPSHOT_POINT_ENTRY), Instant::now() + EXPORT_ENTRY_TIMEOUT)
+                .propose(Bytes::from_static(SNAPSHOT_POINT_ENTRY), Instant::now() + EXPORT_ENTRY_COMMIT_TIMEOUT)
                 .await
                 .is_err()
             {

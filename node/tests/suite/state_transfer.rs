@@ -120,7 +120,7 @@ async fn accept_offered_state(cluster: &mut TestCluster, node: NodeId, warning: 
     let (before, mut offered) = (cluster.node(node).replica().state().head(), hash_in(warning));
     while let Some(hash) = offered {
         cluster.stop_node(node).await;
-        cluster.spawn_node_with(node, |config| config.accepted_state_hash = Some(hash)).await;
+        cluster.spawn_node_with(node, |config| config.trusted_snapshot_state_hash = Some(hash)).await;
         let replica = cluster.node(node).replica();
         offered = eventually(|| async {
             let newer = replica.warnings().iter().find_map(|it| hash_in(it)).filter(|it| *it != hash);
@@ -340,12 +340,15 @@ async fn new_members_join_a_restored_ledger_from_the_state_that_its_governors_si
     .await;
     commit_sample_transaction(&cluster.client_for_node(4)).await;
 
-    join_as_learner(&mut cluster, 5, &[4], |config| config.accepted_state_hash = Some(Hash::from_bytes([1; 32]))).await;
+    join_as_learner(&mut cluster, 5, &[4], |config| {
+        config.trusted_snapshot_state_hash = Some(Hash::from_bytes([1; 32]))
+    })
+    .await;
     wait_for_warning(&cluster, 5, &format!("node 4 offers the state {verified_state}")).await;
     cluster.stop_node(5).await;
     let first = [(4, cluster.address(4))];
     let edit = |config: &mut NodeConfig| {
-        (config.members, config.accepted_state_hash) = (first.iter().cloned().collect(), state)
+        (config.members, config.trusted_snapshot_state_hash) = (first.iter().cloned().collect(), state)
     };
     cluster.spawn_node_with(5, edit).await;
     promote(&cluster, 5, 4).await;

@@ -11,7 +11,7 @@ use ledger::{
     Rejection, TransactionId, Unlock,
 };
 
-use crate::index::{BatchIndex, IndexedTransaction, ObjectName, is_command};
+use crate::index::{BatchIndex, IndexedTransaction, ObjectIdentity, is_command};
 use crate::pattern::{AccessRole, ExpiryViolation, GroupCompleteness};
 
 pub(crate) fn outcome_name(entry: &Entry) -> &'static str {
@@ -41,7 +41,7 @@ pub(super) fn failed_access_index(index: &BatchIndex<'_>, transaction_index: usi
     let entry = index.transactions[transaction_index].entry;
     let RecordedOutcome::Rejected(reason) = &entry.outcome else { return None };
     let with_key = |key| {
-        let is_key = |(object, _): (usize, AccessRole)| matches!(index.objects[object].name, ObjectName::TermsOrNote(it) if it == key);
+        let is_key = |(object, _): (usize, AccessRole)| matches!(index.objects[object].identity, ObjectIdentity::TermsOrNote(it) if it == key);
         index.accesses(transaction_index).position(is_key)
     };
     match *reason {
@@ -93,13 +93,13 @@ pub(super) fn outcome_matches_transaction(index: &BatchIndex<'_>, number: usize)
         }
         Rejection::GroupMemberRejected { .. } | Rejection::GroupMemberSequenced { .. } => body.atomic.is_some(),
         Rejection::InsufficientFunds { .. } | Rejection::TooFragmented { .. } => is_command(entry),
-        Rejection::TermsSettled { terms, .. } => rules::settle_flags_by_terms(&body.intent).contains_key(&terms),
+        Rejection::TermsSettled { terms, .. } => rules::proposed_or_settled_terms(&body.intent).contains_key(&terms),
         Rejection::NoteRepeated { note, .. } => usize::from(note) < body.notes.len(),
         _ => false,
     }
 }
 
-pub(super) fn is_admissible(chunk: &Chunk, entry: &Entry) -> bool {
+pub(super) fn passes_stateless_validation(chunk: &Chunk, entry: &Entry) -> bool {
     let (cluster, group, log_time) = (chunk.cluster, chunk.group, chunk.log_time);
     let context = rules::RuleContext { cluster, raft_group: group, limits: &Limits::V1, log_time };
     rules::validate_except_balance_rules(&entry.received, &context).is_ok()

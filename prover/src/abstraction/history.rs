@@ -7,7 +7,7 @@ use checker::Fate;
 use ledger::{Sequence, TransactionId};
 
 use super::{ClaimedResult, ObligationSubject, ObligationVisitor, ProofObligation};
-use crate::index::{BatchIndex, ObjectName, OccurrenceKind};
+use crate::index::{BatchIndex, ObjectIdentity, OccurrenceKind};
 use crate::pattern::history::{AccessPattern, EncodedObjectState, HistoryEvent, HistoryPattern, intern};
 use crate::pattern::{AccessRole, ClaimedExecution, Pattern};
 
@@ -21,9 +21,9 @@ pub(super) fn for_each_obligation(index: &BatchIndex<'_>, claims: &[ClaimedResul
     for (object, indexed) in index.objects.iter().enumerate() {
         events.clear();
         numbering.0.clear();
-        let initial = match indexed.name {
-            ObjectName::Output(output) => numbering.intern_state(&output.before),
-            ObjectName::TermsOrNote(_) => {
+        let initial = match indexed.identity {
+            ObjectIdentity::Output(output) => numbering.intern_state(&output.before),
+            ObjectIdentity::TermsOrNote(_) => {
                 numbering.intern_state(&infer_initial_terms_or_note_state(index, claims, object, &mut ids))
             }
         };

@@ -184,8 +184,8 @@ impl PolicyTimeline<'_> {
             };
             *keys.entry(class).or_default() += 1;
         }
-        let [current, proposed] =
-            [current, proposed].map(|policy| quorums(policy).map(|quorum| Some(quorum?.threshold)));
+        let [current, proposed] = [current, proposed]
+            .map(|policy| spend_admin_recovery_quorums(policy).map(|quorum| Some(quorum?.threshold)));
         Pattern::Quorum(QuorumPattern {
             purpose,
             current_thresholds: current,
@@ -203,13 +203,14 @@ impl PolicyTimeline<'_> {
     }
 }
 
-fn quorums(policy: Option<&Policy>) -> [Option<&Quorum>; 3] {
+fn spend_admin_recovery_quorums(policy: Option<&Policy>) -> [Option<&Quorum>; 3] {
     let Some(policy) = policy else { return [None; 3] };
     [Some(&policy.spend), Some(&policy.admin), policy.recovery.as_ref().map(|recovery| &recovery.quorum)]
 }
 
 fn key_role_flags(policy: Option<&Policy>, key: &PublicKey) -> [bool; 4] {
-    let [spend, admin, recovery] = quorums(policy).map(|quorum| quorum.is_some_and(|quorum| quorum.keys.contains(key)));
+    let [spend, admin, recovery] =
+        spend_admin_recovery_quorums(policy).map(|quorum| quorum.is_some_and(|quorum| quorum.keys.contains(key)));
     [spend, admin, recovery, policy.is_some_and(|policy| policy.readers.contains(key))]
 }
 
@@ -239,8 +240,8 @@ fn transition_pattern(
     let pattern = PolicyChangePattern {
         purpose,
         is_committed: entry.outcome.is_committed(),
-        was_recovery_pending: pending.is_some(),
-        is_recovery_pending: pending_after.is_some(),
+        is_recovery_pending_before: pending.is_some(),
+        is_recovery_pending_after: pending_after.is_some(),
         keeps_policy: in_force == in_force_after,
         activates_proposed_policy: proposed.is_some_and(activates),
         activates_pending_policy: pending.is_some_and(|recovery| activates(&recovery.policy)),
@@ -252,8 +253,8 @@ fn transition_pattern(
         records_recovery_attempt: attempts_after == attempt,
         resets_recovery_attempt_count: attempts_after == 0,
         has_log_time_jump: gap > hour,
-        is_recovery_due_per_clock: [gap, hour].map(|step| clock + step >= due),
-        is_due_time_correct_per_clock: [gap, hour].map(|step| due_after == clock + step + delay),
+        is_recovery_due_uncapped_and_capped: [gap, hour].map(|step| clock + step >= due),
+        is_due_time_correct_uncapped_and_capped: [gap, hour].map(|step| due_after == clock + step + delay),
     };
     (
         pattern,

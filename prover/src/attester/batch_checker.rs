@@ -38,10 +38,10 @@ const QUEUED_JOBS_MAX: usize = 8;
 const PREPARED_JOBS_MAX: usize = 2;
 /// The minimum number of transactions whose signatures a worker verifies together, if the job has that many. Smaller
 /// sets cost more per signature.
-const TRANSACTIONS_PER_VERIFICATION_MIN: usize = 512;
+const SIGNATURE_BATCH_TRANSACTIONS_MIN: usize = 512;
 /// The minimum number of transactions between size-triggered checkpoints. The interval grows with the number of
 /// transactions in the replay's memory, so all checkpoints together write at most twice the size of the last one.
-const CHECKPOINT_TRANSACTIONS_MIN: u64 = 1_000_000;
+const TRANSACTIONS_BETWEEN_CHECKPOINTS_MIN: u64 = 1_000_000;
 /// The number of checkpoints to write per history retention period. A prover cannot resume from a checkpoint that is
 /// older than the retained history.
 ///
@@ -307,7 +307,7 @@ impl BatchChecker {
                 let (attested_batch, mut transactions) = (*attested_batch, 0);
                 let last = batches.iter().position(|record| {
                     transactions += record.records.len();
-                    transactions >= TRANSACTIONS_PER_VERIFICATION_MIN
+                    transactions >= SIGNATURE_BATCH_TRANSACTIONS_MIN
                 });
                 let part = batches.drain(..last.map_or(batches.len(), |last| last + 1)).collect();
                 let archive = self.replay.as_ref().and_then(Replay::shared_archive);
@@ -534,7 +534,7 @@ impl BatchChecker {
         // then.
         if std::mem::replace(&mut self.archive_flush_count_at_checkpoint, replay.archive_moves())
             != replay.archive_moves()
-            || self.transactions_since_checkpoint >= resident_transactions.max(CHECKPOINT_TRANSACTIONS_MIN)
+            || self.transactions_since_checkpoint >= resident_transactions.max(TRANSACTIONS_BETWEEN_CHECKPOINTS_MIN)
             || is_checkpoint_stale(self.last_checkpoint_batch, &retained_batches, replay.forgets())
             || is_checkpoint_stale_by_time(
                 self.last_checkpoint_log_time,
@@ -682,7 +682,7 @@ fn precheck_unattested_batches(
             BatchClaims::from_record(&record).map(PrecheckedBatch::assume_verified)
         };
         if let (Some(archive), Ok(prechecked)) = (archive, &prechecked) {
-            archive.prefetch(&prechecked.archive_keys());
+            archive.prefetch(&prechecked.archive_keys_to_prefetch());
         }
         (record, prechecked)
     };

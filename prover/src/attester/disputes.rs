@@ -175,7 +175,7 @@ impl DisputeResolver {
         if self.shared_state.is_faulty(node) {
             return;
         }
-        match self.directory.save_refuted_batch(node, record, reason) {
+        match self.directory.save_unproved_batch(node, record, reason) {
             Ok(path) => {
                 tracing::error!(node, batch, why = reason, evidence = %path.display(), "evidence was rejected and saved")
             }

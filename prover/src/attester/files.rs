@@ -35,7 +35,7 @@ const DISCARDED_DIRECTORY: &str = "discarded";
 const LEGACY_PATTERNS_FILE: &str = "patterns";
 /// The maximum number of checkpoints with archived history that can be streamed to other provers at once. Each stream
 /// uses a thread and an open archive.
-const CONCURRENT_EXPORTS_MAX: usize = 2;
+const CONCURRENT_CHECKPOINT_EXPORTS_MAX: usize = 2;
 
 /// Settings for moving a replay's older history from memory to disk.
 #[derive(Debug, Clone, Copy)]
@@ -60,7 +60,7 @@ pub(crate) struct ProverDirectory {
     directory: PathBuf,
     cluster: ClusterId,
     archive_options: Option<ReplayArchiveOptions>,
-    export_permits: Arc<Semaphore>,
+    checkpoint_export_permits: Arc<Semaphore>,
 }
 
 impl ProverDirectory {
@@ -69,7 +69,7 @@ impl ProverDirectory {
             directory,
             cluster,
             archive_options: None,
-            export_permits: Arc::new(Semaphore::new(CONCURRENT_EXPORTS_MAX)),
+            checkpoint_export_permits: Arc::new(Semaphore::new(CONCURRENT_CHECKPOINT_EXPORTS_MAX)),
         }
     }
 
@@ -220,8 +220,9 @@ impl ProverDirectory {
         let Some(archiving) = self.archive_options.filter(|_| archive_path.exists()) else {
             return File::open(path).map(Some);
         };
-        let permit =
-            Arc::clone(&self.export_permits).try_acquire_owned().map_err(|_taken| io::ErrorKind::ResourceBusy)?;
+        let permit = Arc::clone(&self.checkpoint_export_permits)
+            .try_acquire_owned()
+            .map_err(|_taken| io::ErrorKind::ResourceBusy)?;
         let checkpoint = read_checkpoint(&path)?;
         if !checkpoint.needs_archive() {
             return File::open(path).map(Some);
@@ -293,7 +294,7 @@ impl ProverDirectory {
 
     /// Saves the record of a batch that could not be proved, with the address of the node that sent it and the reason.
     /// Returns the file's path.
-    pub(crate) fn save_refuted_batch(&self, node: &str, record: &BatchRecord, reason: &str) -> io::Result<PathBuf> {
+    pub(crate) fn save_unproved_batch(&self, node: &str, record: &BatchRecord, reason: &str) -> io::Result<PathBuf> {
         let bytes = record.encode();
         let name = Hash::from_bytes(tagged_hash(b"seriatim refuted", &[&bytes])).to_string();
         let path =

@@ -17,7 +17,7 @@ pub(super) struct VerdictIndex {
     /// The number of the last attestation that was read.
     last_read_attestation_number: u64,
     /// The first batch that the ledger retains.
-    pub(super) earliest_batch: u64,
+    pub(super) earliest_retained_batch: u64,
     verdicts_by_prover: BTreeMap<Party, ProverVerdicts>,
 }
 
@@ -36,7 +36,7 @@ impl VerdictIndex {
         client
             .for_each_attestation(self.last_read_attestation_number.saturating_add(1), |found| self.add(&found))
             .await?;
-        self.earliest_batch = match client.attestations_of(1).await {
+        self.earliest_retained_batch = match client.attestations_of(1).await {
             Ok(_) => 1,
             Err(problem) => problem.earliest_batch.ok_or(problem)?,
         };
@@ -83,7 +83,7 @@ impl VerdictIndex {
         let mut gaps = Vec::new();
         for (key, verdicts) in &self.verdicts_by_prover {
             let unproved_batches = verdicts.refuted_batches.iter().chain(&verdicts.inconclusive_batches).copied();
-            let retained_batches = unproved_batches.filter(|batch| *batch >= self.earliest_batch);
+            let retained_batches = unproved_batches.filter(|batch| *batch >= self.earliest_retained_batch);
             gaps.extend(retained_batches.filter(|batch| predecessor == Some(key) || needs_proof(*batch)));
         }
         gaps.sort_unstable();

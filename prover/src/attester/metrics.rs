@@ -49,7 +49,7 @@ pub struct AttesterMetrics {
     pub unspent_output_count: u64,
     /// The median, 99th percentile and maximum attestation lag of recent batches, in milliseconds from a batch's log
     /// time to its attestation.
-    pub lag_percentiles_ms: [f64; 3],
+    pub attestation_lag_p50_p99_max_ms: [f64; 3],
     /// The addresses of nodes that served invalid data, each with a description of the fault.
     pub faults_by_node_address: BTreeMap<String, String>,
     /// The reason why the prover cannot make progress; `None` if it is running normally.
@@ -82,7 +82,7 @@ impl ProverState {
             lags.get(index).map_or(0.0, |lag| f64::from(saturating::to_u32(*lag)))
         };
         AttesterMetrics {
-            lag_percentiles_ms: [percentile(50), percentile(99), percentile(100)],
+            attestation_lag_p50_p99_max_ms: [percentile(50), percentile(99), percentile(100)],
             ..inner.metrics.clone()
         }
     }

@@ -28,7 +28,7 @@ use super::gaps::VerdictIndex;
 use super::metrics::ProverState;
 use super::run::{self, UnattestedBatches, redact_description};
 use super::{AttesterDependencies, AttesterOptions, NodeClient};
-use recovery::{PruningRecovery, archive_error, require_log_extends};
+use recovery::{PruningRecovery, archive_error, verify_log_extends_frontier};
 
 /// The maximum size of the batches in flight to the checker thread, as estimated by [`estimated_bytes`]. The last job
 /// may exceed the limit.
@@ -119,7 +119,7 @@ struct LedgerFollower {
     shared_state: Arc<ProverState>,
     /// The batch after which this process first started following the ledger. After a reconnection, it resumes at the
     /// same batch until one of its attestations has committed.
-    first_session_start_batch: Option<u64>,
+    initial_resume_after_batch: Option<u64>,
     /// The frontiers of checkpoints on disk whose batches no node has confirmed yet.
     unconfirmed_checkpoints: Vec<Frontier>,
     /// Whether the prover must discard its in-memory replay and load the closest checkpoint when it next connects to a
@@ -153,7 +153,7 @@ pub(crate) async fn follow_ledger(
         dispute_resolver: disputes,
         verdict_index: VerdictIndex::default(),
         shared_state: shared,
-        first_session_start_batch: first_start_batch,
+        initial_resume_after_batch: first_start_batch,
         unconfirmed_checkpoints: unconfirmed,
         must_reload_checkpoint: false,
         recovery: PruningRecovery::default(),
@@ -291,7 +291,7 @@ impl LedgerFollower {
             .cloned()
             .ok_or_else(|| SessionEnd::RestartRequired("no node is configured".to_owned()))?;
         let at_most =
-            chain.rewind_to_batch.or(chain.resume_after_batch).or(self.first_session_start_batch).unwrap_or(u64::MAX);
+            chain.rewind_to_batch.or(chain.resume_after_batch).or(self.initial_resume_after_batch).unwrap_or(u64::MAX);
         let from_scratch = std::mem::take(&mut self.must_reload_checkpoint) || chain.rewind_to_batch.is_some();
         let mut restored = self.restore_checker(at_most, from_scratch).await?;
         if let Some(first) = restored.unattested_batches.first() {
@@ -332,7 +332,7 @@ impl LedgerFollower {
         self.confirm_checkpoints().await?;
         // Resume after the last committed attestation. If there is none, resume where this process first started,
         // because all batches checked since then still need attesting.
-        let first_start_batch = *self.first_session_start_batch.get_or_insert(start.batch);
+        let first_start_batch = *self.initial_resume_after_batch.get_or_insert(start.batch);
         let attested_batch = chain.resume_after_batch.unwrap_or(first_start_batch);
         tracing::info!(
             node = node.address,
@@ -692,7 +692,7 @@ impl LedgerFollower {
             timeout(LAG_TIMEOUT, fetch).await.unwrap_or(Ok(None))?.filter(|record| record.head == checked.head);
         let record =
             record.ok_or_else(|| SessionEnd::Retry(format!("node {} did not resend batch {batch}", node.address)))?;
-        match self.directory.save_refuted_batch(&node.address, &record, &checked.verdict.to_string()) {
+        match self.directory.save_unproved_batch(&node.address, &record, &checked.verdict.to_string()) {
             Ok(path) => tracing::warn!(batch, evidence = %path.display(), "saved the evidence of an unproved batch"),
             Err(fault) => tracing::error!(batch, %fault, "the evidence of an unproved batch cannot be saved"),
         }
@@ -768,7 +768,7 @@ impl LedgerFollower {
                 redact_description(&mut findings.verdict);
             }
             if is_archived {
-                require_log_extends(&client, &findings.statement.after).await?;
+                verify_log_extends_frontier(&client, &findings.statement.after).await?;
             }
             let attestation = findings.sign(&key);
             client.submit_attestation(&attestation).await?;

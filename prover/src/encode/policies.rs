@@ -11,9 +11,9 @@ use crate::pattern::policies::{
 };
 
 // The index of each key role in the role and threshold arrays of a `QuorumPattern`.
-const SPEND_ROLE: usize = 0;
-const ADMIN_ROLE: usize = 1;
-const RECOVERY_ROLE: usize = 2;
+const SPEND_ROLE_INDEX: usize = 0;
+const ADMIN_ROLE_INDEX: usize = 1;
+const RECOVERY_ROLE_INDEX: usize = 2;
 
 impl Encoder<'_> {
     pub(super) fn encode_policy_order(&mut self, pattern: &PolicyOrderPattern) {
@@ -46,13 +46,15 @@ impl Encoder<'_> {
         };
         let (may_sign, required): (&dyn Fn(&KeyEquivalenceClass) -> bool, _) = match pattern.purpose {
             SigningPurpose::Spend => (
-                &|key| key.current_policy_role_flags[SPEND_ROLE],
-                Some((SPEND_ROLE, "too few spend keys have signed")),
+                &|key| key.current_policy_role_flags[SPEND_ROLE_INDEX],
+                Some((SPEND_ROLE_INDEX, "too few spend keys have signed")),
             ),
             SigningPurpose::SetPolicy | SigningPurpose::Veto => {
-                (&in_either, Some((ADMIN_ROLE, "too few admin keys have signed")))
+                (&in_either, Some((ADMIN_ROLE_INDEX, "too few admin keys have signed")))
             }
-            SigningPurpose::StartRecovery => (&in_either, Some((RECOVERY_ROLE, "too few recovery keys have signed"))),
+            SigningPurpose::StartRecovery => {
+                (&in_either, Some((RECOVERY_ROLE_INDEX, "too few recovery keys have signed")))
+            }
             SigningPurpose::CompleteRecovery => (&|_| false, None),
         };
         self.require(
@@ -87,10 +89,10 @@ impl Encoder<'_> {
             &count(&|key| !key.has_signed && !key.current_policy_role_flags.contains(&true)).le(0),
             "a new key has not signed",
         );
-        let new_admins = count(&|key| key.has_signed && key.proposed_policy_role_flags[ADMIN_ROLE]);
+        let new_admins = count(&|key| key.has_signed && key.proposed_policy_role_flags[ADMIN_ROLE_INDEX]);
         self.require(
             Admission,
-            &reaches(new_admins, pattern.proposed_thresholds[ADMIN_ROLE]),
+            &reaches(new_admins, pattern.proposed_thresholds[ADMIN_ROLE_INDEX]),
             "too few new admin keys have signed",
         );
     }
@@ -109,8 +111,8 @@ impl Encoder<'_> {
             self.assume_relation(attempts_after.eq(Int::from_i64(0)), pattern.resets_recovery_attempt_count);
         self.assume_relation(attempts_after.eq(&attempt), pattern.records_recovery_attempt);
         let is_committed = self.assume_bool("committed", pattern.is_committed);
-        let names_pending = all([self.assume_bool("was_pending", pattern.was_recovery_pending), names_last]);
-        let none_pending = self.assume_bool("is_pending", pattern.is_recovery_pending).not();
+        let names_pending = all([self.assume_bool("was_pending", pattern.is_recovery_pending_before), names_last]);
+        let none_pending = self.assume_bool("is_pending", pattern.is_recovery_pending_after).not();
         let keeps_policy = self.assume_bool("keeps_policy", pattern.keeps_policy);
         self.require(Outcome, &is_committed, "a change must commit or have no log position");
         let effect = match pattern.purpose {
@@ -155,8 +157,8 @@ impl Encoder<'_> {
             (now.ge(&due), due_after.eq(sum(&[now, delay.clone()])))
         };
         for (case, (is_due, waits_delay)) in [&gap, &hour].map(after_step).into_iter().enumerate() {
-            self.assume_relation(is_due, pattern.is_recovery_due_per_clock[case]);
-            self.assume_relation(waits_delay, pattern.is_due_time_correct_per_clock[case]);
+            self.assume_relation(is_due, pattern.is_recovery_due_uncapped_and_capped[case]);
+            self.assume_relation(waits_delay, pattern.is_due_time_correct_uncapped_and_capped[case]);
         }
         after_step(&self.assume_relation(gap.gt(&hour), pattern.has_log_time_jump).ite(&hour, &gap))
     }

@@ -47,7 +47,7 @@ pub(super) fn commutation_lemma() -> Lemma {
 }
 
 fn is_rolled_back_if_failed(run: &GroupExecution, state: &Int, before_group: &Int) -> Bool {
-    any([run.is_running.clone(), state.eq(before_group)])
+    any([run.can_still_commit.clone(), state.eq(before_group)])
 }
 
 pub(super) fn rollback_lemma() -> Lemma {
@@ -57,7 +57,7 @@ pub(super) fn rollback_lemma() -> Lemma {
         (lemma.declare_transaction("member"), lemma.declare_ints(["code"]), lemma.declare_object("object"));
     let ([state, before_group], [is_running]) =
         (lemma.declare_ints(["state", "before_group"]), lemma.declare_bools(["is_running"]));
-    let run = GroupExecution { is_running };
+    let run = GroupExecution { can_still_commit: is_running };
     lemma.assume("It holds before this member.", is_rolled_back_if_failed(&run, &state, &before_group));
     lemma.assume("The member is executed only if its group is running.", run.permits_result(&code));
     let after = run.state_after(&code, &member.apply(&code, &object, &state), &before_group);
@@ -102,7 +102,7 @@ impl TrackedObject {
     /// execution. `commits` is the atomic group's recorded outcome.
     fn matches_serial_state(&self, run: &GroupExecution, commits: &Bool) -> Bool {
         all([
-            self.visible_state(run.is_running.clone()).eq(&self.state),
+            self.visible_state(run.can_still_commit.clone()).eq(&self.state),
             self.derived_state.committed_state.eq(if_then_else(commits, &self.state, &self.state_before_group)),
             is_rolled_back_if_failed(run, &self.state, &self.state_before_group),
         ])
@@ -127,7 +127,7 @@ pub(super) fn serial_execution_start_lemma() -> Lemma {
     };
     lemma.conclude(
         PostState,
-        &object.matches_serial_state(&GroupExecution { is_running: is_complete }, &commits),
+        &object.matches_serial_state(&GroupExecution { can_still_commit: is_complete }, &commits),
         "a history is out of step",
     );
     lemma
@@ -141,7 +141,7 @@ pub(super) fn serial_execution_step_lemma() -> Lemma {
     let (transaction, tracked) = (lemma.declare_transaction("tx"), TrackedObject::declare(&mut lemma));
     let (actual, claimed) = (lemma.declare_result("actual"), lemma.declare_result("claimed"));
     let [is_running, commits] = lemma.declare_bools(["is_running", "commits"]);
-    let run = GroupExecution { is_running };
+    let run = GroupExecution { can_still_commit: is_running };
     let visible_state = |object: &Dynamic| tracked(object).visible_state(claimed.is_executed());
 
     lemma.assume(
@@ -150,7 +150,7 @@ pub(super) fn serial_execution_step_lemma() -> Lemma {
     );
     let is_actual = lemma.is_valid_result(&actual, &transaction, &|object| tracked(object).state);
     lemma.assume("The result of serial execution.", all([run.permits_result(&actual.result_code), is_actual]));
-    let fits_transaction = lemma.result_fits_transaction(&claimed, &transaction);
+    let fits_transaction = lemma.result_matches_stateless_checks(&claimed, &transaction);
     lemma.assume("Transaction obligation: the claim agrees with the stateless checks.", fits_transaction);
     lemma.assume(
         "History obligations: the claim agrees with each derived state.",
@@ -162,7 +162,7 @@ pub(super) fn serial_execution_step_lemma() -> Lemma {
     );
     lemma.assume(
         "Group obligation: a group commits only if its members pass.",
-        implies(&commits, run.after_member(&claimed.result_code).is_running),
+        implies(&commits, run.after_member(&claimed.result_code).can_still_commit),
     );
 
     let object = lemma.declare_object("object");
@@ -215,7 +215,10 @@ pub(super) fn serial_execution_end_lemma() -> Lemma {
     let object = TrackedObject::declare(&mut lemma)(&lemma.declare_object("object"));
     let [is_running, commits] = lemma.declare_bools(["is_running", "commits"]);
     lemma.assume("Group obligation: a group commits exactly if it ran to its end.", commits.eq(&is_running));
-    lemma.assume("The history is in step.", object.matches_serial_state(&GroupExecution { is_running }, &commits));
+    lemma.assume(
+        "The history is in step.",
+        object.matches_serial_state(&GroupExecution { can_still_commit: is_running }, &commits),
+    );
     lemma.conclude(PostState, &object.derived_state.committed_state.eq(&object.state), "the derived state is wrong");
     lemma
 }
@@ -242,7 +245,7 @@ pub(super) fn history_splitting_lemma() -> Lemma {
     lemma
 }
 
-pub(super) fn real_time_lemma() -> Lemma {
+pub(super) fn real_time_order_lemma() -> Lemma {
     let mut lemma = Lemma::new(
         "real-time",
         "B follows A in the log if B's stamp or accepted head contains A, or the stamp has reached that of A's response.",

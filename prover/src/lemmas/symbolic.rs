@@ -81,7 +81,7 @@ impl Lemma {
             id: self.formula.declare_int(&format!("{name}_id")),
             access_role_by_object: self.declare_object_function(&format!("{name}_role")),
             access_index: self.declare_object_function(&format!("{name}_index")),
-            stateless_checks: ["stage", "index", "code"]
+            stateless_check_stage_index_code: ["stage", "index", "code"]
                 .map(|part| self.declare_function(&format!("{name}_check_{part}"), CHECK_SORT)),
         }
     }
@@ -100,7 +100,7 @@ impl Lemma {
 
     /// Returns the condition that `result` is consistent with the transaction's stateless checks. A rejection must also
     /// come from a check that applies to the transaction.
-    pub(super) fn result_fits_transaction(
+    pub(super) fn result_matches_stateless_checks(
         &mut self,
         result: &ExecutionResult,
         transaction: &SymbolicTransaction,
@@ -122,7 +122,7 @@ impl Lemma {
         state: ObjectStates<'_>,
     ) -> Bool {
         all([
-            self.result_fits_transaction(result, transaction),
+            self.result_matches_stateless_checks(result, transaction),
             transaction.result_matches_object_checks(result, state),
         ])
     }
@@ -148,7 +148,7 @@ pub(super) struct SymbolicTransaction {
     id: Int,
     access_role_by_object: UninterpretedFunction,
     access_index: UninterpretedFunction,
-    stateless_checks: [UninterpretedFunction; 3],
+    stateless_check_stage_index_code: [UninterpretedFunction; 3],
 }
 
 impl SymbolicTransaction {
@@ -189,7 +189,7 @@ impl SymbolicTransaction {
     }
 
     fn stateless_check(&self, check: &Dynamic) -> RuleCheck {
-        let [stage, index, code] = self.stateless_checks.each_ref().map(|part| part(check));
+        let [stage, index, code] = self.stateless_check_stage_index_code.each_ref().map(|part| part(check));
         RuleCheck {
             is_applicable: stage.gt(0),
             validation_stage: stage,

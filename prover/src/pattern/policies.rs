@@ -75,9 +75,9 @@ pub struct PolicyChangePattern {
     /// Whether the ledger claims that the policy change committed.
     pub is_committed: bool,
     /// Whether a key recovery was pending before the policy change.
-    pub was_recovery_pending: bool,
+    pub is_recovery_pending_before: bool,
     /// Whether a key recovery is pending after the policy change.
-    pub is_recovery_pending: bool,
+    pub is_recovery_pending_after: bool,
     /// Whether the change leaves the active policy, its id and its activation position unchanged.
     pub keeps_policy: bool,
     /// Whether the proposed policy takes effect at the change's log position, with the next policy id.
@@ -101,8 +101,8 @@ pub struct PolicyChangePattern {
     pub has_log_time_jump: bool,
     /// Whether the pending key recovery's delay has elapsed. The first element counts all log time since the previous
     /// batch, and the second counts only the one-hour maximum.
-    pub is_recovery_due_per_clock: [bool; 2],
+    pub is_recovery_due_uncapped_and_capped: [bool; 2],
     /// Whether a new key recovery's claimed due time is exactly one recovery delay from now. The first element counts
     /// all log time since the previous batch, and the second counts only the one-hour maximum.
-    pub is_due_time_correct_per_clock: [bool; 2],
+    pub is_due_time_correct_uncapped_and_capped: [bool; 2],
 }

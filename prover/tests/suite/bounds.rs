@@ -7,7 +7,7 @@ use checker::attestation::AttestationFault;
 use checker::{Attestation, Chunk, Frontier, Invariant, Verdict};
 use proptest::prelude::*;
 use prover::decomposition::Decomposition;
-use prover::encode::{encode, encode_instance};
+use prover::encode::{encode, encode_with_concrete_values};
 use prover::formula::{Formula, ViolationLabel};
 use prover::solver::{ObligationSolver, SolverResult, SolverSettings};
 use prover::{Pattern, Prover, ProverSettings};
@@ -90,12 +90,12 @@ fn the_watchdog_delays_a_result_without_changing_it() {
     });
     // Repeat the query until it is interrupted, because a busy machine may not schedule the watchdog thread in time.
     let mut queries = 0;
-    while solver.statistics().interruption_count == 0 {
+    while solver.statistics().watchdog_timeout_count == 0 {
         assert_eq!(solver.decide(&formula), SolverResult::Proved);
         queries += 1;
         assert!(queries < 1_000, "the watchdog never interrupts a query");
     }
-    assert_eq!((solver.statistics().attempt_count, solver.statistics().undecided_count), (queries, 0));
+    assert_eq!((solver.statistics().attempt_count, solver.statistics().resource_limit_hit_count), (queries, 0));
 }
 
 #[test]
@@ -187,10 +187,10 @@ proptest! {
         let mut solver = ObligationSolver::new(SolverSettings::default());
         let mut is_proved = |formula: Formula| solver.decide(&formula) == SolverResult::Proved;
         let chunks = forger::build_forged_chunks(&claims, &replay, 10);
-        for full in Decomposition::from_chunks(&Vec::from_iter(&chunks), false, 1).audited_obligations {
+        for full in Decomposition::from_chunks(&Vec::from_iter(&chunks), false, 1).cache_audit_obligations {
             let mut are_proved = true;
             full.pattern.for_each_canonical(|pattern| are_proved &= is_proved(encode(pattern)));
-            prop_assert_eq!(are_proved, is_proved(encode_instance(&full)), "{:?}", full);
+            prop_assert_eq!(are_proved, is_proved(encode_with_concrete_values(&full)), "{:?}", full);
         }
     }
 }

@@ -50,7 +50,7 @@ fn compare_solver_with_model(
 /// Returns whether the batch reuses terms or a note from an earlier batch, or rejects a transaction for such reuse.
 fn may_repeat_terms_or_note(batch_claims: &BatchClaims, earlier_transactions: &[Transaction]) -> bool {
     let keys = |transaction: &Transaction| {
-        let mut open = rules::settle_flags_by_terms(&transaction.body.intent);
+        let mut open = rules::proposed_or_settled_terms(&transaction.body.intent);
         open.extend(transaction.body.notes.iter().map(|note| (note.id().index_key(), true)));
         open
     };

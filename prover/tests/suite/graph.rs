@@ -16,12 +16,12 @@ fn the_graph_of_a_contended_batch_shows_its_dependencies() {
         (node("loser").rejection_name, node("loser").conflict_winner),
         (Some("InputSpent"), Some(history.id("winner")))
     );
-    assert_eq!(node("winner").component_index, node("chained").component_index);
-    assert_ne!(node("winner").component_index, node("settlement").component_index);
+    assert_eq!(node("winner").connected_component_index, node("chained").connected_component_index);
+    assert_ne!(node("winner").connected_component_index, node("settlement").connected_component_index);
     assert_eq!((node("winner").dependency_depth, node("chained").dependency_depth), (0, 1));
     assert_eq!(graph.critical_path.len(), graph.dependency_level_count);
     assert!(graph.conflict_count(ConflictKind::ReadAfterWrite) > 0);
     assert!(graph.conflict_count(ConflictKind::WriteAfterWrite) > 0);
     assert!(graph.conflict_count(ConflictKind::WriteAfterRead) > 0, "the revocation comes after the booking");
-    assert!(graph.parallelism_max > 1 && graph.component_count > 1);
+    assert!(graph.parallelism_max > 1 && graph.connected_component_count > 1);
 }

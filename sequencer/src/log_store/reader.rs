@@ -118,7 +118,7 @@ impl LogStoreInner {
     pub(crate) fn highest_purgeable_index(&self, bytes_keep: u64) -> Result<Option<u64>, StorageFault> {
         let (begin, end, written) = {
             let state = self.state();
-            (state.begin_index(), state.end_index(), state.written_bytes)
+            (state.begin_index(), state.end_index(), state.cumulative_written_bytes)
         };
         // Binary-search `begin..=end` for the first entry to retain. This works because `cumulative_bytes_at` increases
         // with the index.

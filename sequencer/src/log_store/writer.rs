@@ -92,9 +92,9 @@ impl LogStore {
         let mut batch = LogBatch::new();
         for entry in entries {
             assert_eq!(entry.log_id.index, state.end_index(), "openraft appends without a gap");
-            let (record, written) = encoding::encode_record(&entry, state.written_bytes);
+            let (record, written) = encoding::encode_record(&entry, state.cumulative_written_bytes);
             batch = batch.put(entry.log_id.index, record);
-            state.written_bytes = written;
+            state.cumulative_written_bytes = written;
             state.last_log_id = Some(entry.log_id);
             state.cache.push(LogRecord { cumulative_log_bytes: written, entry });
         }
@@ -141,9 +141,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         state.is_commit_index_dirty = true;
         if let Some(id) = committed {
             self.inner.election_backoff.record_commit(id.leader_id.term);
-            let fallback_bytes =
-                if committed == state.last_log_id { state.written_bytes } else { state.committed_bytes };
-            state.committed_bytes =
+            let fallback_bytes = if committed == state.last_log_id {
+                state.cumulative_written_bytes
+            } else {
+                state.cumulative_committed_bytes
+            };
+            state.cumulative_committed_bytes =
                 state.cache.get(id.index).map_or(fallback_bytes, |record| record.cumulative_log_bytes);
         }
         Ok(())
@@ -213,7 +216,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let written_bytes = self.inner.cumulative_bytes_at_async(log_id.index).await?;
         {
             let mut state = self.inner.state();
-            state.purged_bytes = written_bytes.unwrap_or(state.written_bytes);
+            state.cumulative_purged_bytes = written_bytes.unwrap_or(state.cumulative_written_bytes);
             state.last_purged = Some(log_id);
             let begin = index_after(Some(log_id));
             if state.end_index() <= begin {

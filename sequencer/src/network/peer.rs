@@ -101,7 +101,7 @@ pub(crate) struct PeerConnection {
     /// Tracks whether the node responds.
     pub(crate) reachability: Reachability,
     /// The number of unary append calls sent to find where the follower's log matches the leader's.
-    pub(super) probe_count: u32,
+    pub(super) log_probe_count: u32,
     pub(super) follower_contact: Arc<FollowerContact>,
     pub(super) election_backoff: Arc<ElectionBackoff>,
     pub(super) append_timeout: AppendTimeout,

@@ -76,7 +76,7 @@ where
     S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
 {
     let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
-    if let Some(response) = probe::send_if_probe(peer, &first).await? {
+    if let Some(response) = probe::send_if_log_probe(peer, &first).await? {
         return Ok(stream::iter([Ok(response)]).boxed());
     }
     peer.follower_contact.check_may_send(first.vote).map_err(|error| rpc_error(&error))?;

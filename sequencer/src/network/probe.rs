@@ -15,21 +15,21 @@ use crate::config::TypeConfig;
 
 /// The maximum number of log probes sent as unary calls. A follower that needs more is far behind, so later appends use
 /// a stream.
-const PROBE_CALLS_MAX: u32 = 8;
+const UNARY_LOG_PROBES_MAX: u32 = 8;
 
 /// Sends `request` as a unary call if it probes for the end of the follower's log. Returns `None` if the request should
 /// be streamed instead.
-pub(super) async fn send_if_probe(
+pub(super) async fn send_if_log_probe(
     peer: &mut PeerConnection,
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> Result<Option<AppendResult<TypeConfig>>, RPCError<TypeConfig>> {
     let follows_older_term = request.prev_log_id.is_some_and(|id| id.leader_id.term < request.vote.leader_id.term);
-    if !follows_older_term || request.entries.is_empty() || peer.probe_count >= PROBE_CALLS_MAX {
+    if !follows_older_term || request.entries.is_empty() || peer.log_probe_count >= UNARY_LOG_PROBES_MAX {
         return Ok(None);
     }
     let result = peer.append(request, None).await;
     // Count timed-out probes too, so that a slow follower is eventually switched to a stream, whose timeout adapts.
-    peer.probe_count += u32::from(!matches!(result, Err(RPCError::Unreachable(_))));
+    peer.log_probe_count += u32::from(!matches!(result, Err(RPCError::Unreachable(_))));
     let mut result = result?;
     if let Err(AppendError::Conflict { log_id, hint }) = &mut result
         && !is_injected(InjectedBug::WholeLogBisected)

@@ -51,7 +51,7 @@ const BUSY_BACKOFF_MAX: Duration = Duration::from_secs(1);
 const BUSY_BACKOFF_DEFAULT: Duration = Duration::from_millis(50);
 
 /// The longest round trip at which an instance counts as being in the same region.
-const NEARBY_ROUND_TRIP_MAX: Duration = Duration::from_millis(15);
+const SAME_REGION_RTT_MAX: Duration = Duration::from_millis(15);
 /// Interval between measurements of an instance's round-trip time. An instance is measured only if none of its recent
 /// responses was fast.
 const RTT_MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
@@ -90,17 +90,17 @@ struct InstanceState {
     is_overloaded: bool,
     /// When to check next whether the instance has been upgraded. Set only while the instance does not support signing
     /// policies.
-    next_upgrade_check_at: Option<Instant>,
+    next_policy_support_probe_at: Option<Instant>,
     busy_until: Instant,
-    permits: Arc<Semaphore>,
+    bundle_permits: Arc<Semaphore>,
     latencies: Latencies,
     /// The latencies of empty bundles, which measure network delay without validation work.
     round_trip_times: Latencies,
     next_rtt_measurement_at: Instant,
     certified_bundle_count: u64,
     bundle_count_at_last_idle_check: u64,
-    failure_count: u64,
-    refusal_count: u64,
+    failed_call_count: u64,
+    refused_call_count: u64,
 }
 
 /// Determines how long the pool tracks a validator instance.
@@ -131,7 +131,7 @@ struct ConfiguredAddress {
 
 /// The target of a health probe, which sends an empty bundle to a validator's address.
 #[derive(Debug)]
-pub(super) struct Probe {
+pub(super) struct ProbeTarget {
     pub(super) address: Address,
     /// The expected validator key, or `None` if the probe is meant to discover the key.
     pub(super) validator: Option<Party>,
@@ -186,16 +186,16 @@ impl InstanceState {
             consecutive_failure_count: 0,
             consecutive_refusal_count: 0,
             is_overloaded: false,
-            next_upgrade_check_at: None,
+            next_policy_support_probe_at: None,
             busy_until: now,
-            permits: Arc::new(Semaphore::new(options.in_flight_bundles_per_instance_max)),
+            bundle_permits: Arc::new(Semaphore::new(options.in_flight_bundles_per_instance_max)),
             latencies: Latencies::default(),
             round_trip_times: Latencies::default(),
             next_rtt_measurement_at: now,
             certified_bundle_count: 0,
             bundle_count_at_last_idle_check: 0,
-            failure_count: 0,
-            refusal_count: 0,
+            failed_call_count: 0,
+            refused_call_count: 0,
         }
     }
 
@@ -219,11 +219,11 @@ impl InstanceState {
     fn cross_region_rtt(&self) -> Duration {
         let Some(measured) = self.round_trip_times.shortest() else { return Duration::ZERO };
         let shortest = self.latencies.shortest().map_or(measured, |bundle| bundle.min(measured));
-        if shortest > NEARBY_ROUND_TRIP_MAX { shortest } else { Duration::ZERO }
+        if shortest > SAME_REGION_RTT_MAX { shortest } else { Duration::ZERO }
     }
 
     fn in_flight_bundle_count(&self, options: &PoolOptions) -> usize {
-        options.in_flight_bundles_per_instance_max.saturating_sub(self.permits.available_permits())
+        options.in_flight_bundles_per_instance_max.saturating_sub(self.bundle_permits.available_permits())
     }
 
     fn put_on_probation(&mut self, options: &PoolOptions, now: Instant, reason: &str, random: u64) {
@@ -287,12 +287,12 @@ impl ValidatorRoster {
                 .filter(|(load, ..)| *load < load_max)
         };
         let nearest = with_capacity().map(|(.., member)| member.cross_region_rtt()).min().unwrap_or_default();
-        let near =
-            || with_capacity().filter(|(.., member)| member.cross_region_rtt() <= nearest + NEARBY_ROUND_TRIP_MAX);
+        let near = || with_capacity().filter(|(.., member)| member.cross_region_rtt() <= nearest + SAME_REGION_RTT_MAX);
         let fewest = near().map(|(load, ..)| load).min();
         let least_loaded: Vec<_> = near().filter(|(load, ..)| Some(*load) == fewest).collect();
         let chosen_instance = random_index(random, least_loaded.len()).and_then(|index| least_loaded.get(index));
-        let permit = chosen_instance.and_then(|(_, _, member)| Arc::clone(&member.permits).try_acquire_owned().ok());
+        let permit =
+            chosen_instance.and_then(|(_, _, member)| Arc::clone(&member.bundle_permits).try_acquire_owned().ok());
         match (chosen_instance, permit) {
             (Some((_, instance, _)), Some(permit)) => {
                 ValidatorSelection::Reserved(Reservation { instance: (*instance).clone(), permit })
@@ -314,8 +314,8 @@ impl ValidatorRoster {
             || self.usable_instances(set, &exclusions).map(|(_, member)| member.in_flight_bundle_count(options));
         let required_count = usize::from(set.required.max(1));
         PoolCapacity {
-            total_slots: loads().count() / required_count,
-            idle_slots: loads().filter(|load| *load == 0).count() / required_count,
+            total_bundle_slots: loads().count() / required_count,
+            idle_bundle_slots: loads().filter(|load| *load == 0).count() / required_count,
         }
     }
 
@@ -330,7 +330,7 @@ impl ValidatorRoster {
         self.usable_instances(set, &exclusions)
             .map(|(_, member)| member.cross_region_rtt())
             .min()
-            .is_some_and(|nearest| nearest > NEARBY_ROUND_TRIP_MAX)
+            .is_some_and(|nearest| nearest > SAME_REGION_RTT_MAX)
     }
 
     /// Returns the validator instances whose round-trip time is due to be measured, and schedules their next
@@ -343,7 +343,7 @@ impl ValidatorRoster {
                 && !self.fault_reasons_by_validator.contains_key(&instance.validator);
             if is_usable
                 && member.next_rtt_measurement_at <= now
-                && member.latencies.shortest() > Some(NEARBY_ROUND_TRIP_MAX)
+                && member.latencies.shortest() > Some(SAME_REGION_RTT_MAX)
             {
                 member.next_rtt_measurement_at = now + RTT_MEASUREMENT_INTERVAL;
                 due_instances.push(instance.clone());
@@ -365,7 +365,7 @@ impl ValidatorRoster {
     ) -> impl Iterator<Item = (&'a ValidatorInstance, &'a InstanceState)> {
         self.instances.iter().filter(move |(instance, member)| {
             let is_excluded_standby = excluded.excludes_standbys && member.is_standby();
-            let is_excluded_as_outdated = excluded.requires_policy_support && member.is_outdated();
+            let is_excluded_as_outdated = excluded.requires_policy_support && member.is_missing_policy_support();
             member.is_healthy()
                 && set.keys.contains(&instance.validator)
                 && !is_excluded_standby
@@ -402,9 +402,9 @@ impl ValidatorRoster {
         retry_after: Option<Duration>,
         random: u64,
     ) {
-        self.metrics.refusal_count += 1;
+        self.metrics.refused_call_count += 1;
         let Some(member) = self.instances.get_mut(instance) else { return };
-        member.refusal_count += 1;
+        member.refused_call_count += 1;
         member.consecutive_refusal_count = member.consecutive_refusal_count.saturating_add(1);
         member.busy_until = now + retry_after.unwrap_or(BUSY_BACKOFF_DEFAULT).min(BUSY_BACKOFF_MAX);
         if member.consecutive_refusal_count >= CONSECUTIVE_REFUSALS_MAX && member.is_healthy() {
@@ -422,9 +422,9 @@ impl ValidatorRoster {
         reason: &str,
         random: u64,
     ) {
-        self.metrics.failure_count += 1;
+        self.metrics.failed_call_count += 1;
         let Some(member) = self.instances.get_mut(instance) else { return };
-        member.failure_count += 1;
+        member.failed_call_count += 1;
         // Suspend the instance only if it is still healthy, so that concurrent calls that fail for the same reason
         // extend its backoff only once.
         if member.is_healthy() {
@@ -511,7 +511,7 @@ impl ValidatorRoster {
     }
 
     /// Returns the health probes that are due, and marks them as in flight.
-    pub(super) fn take_due_probes(&mut self, now: Instant) -> Vec<Probe> {
+    pub(super) fn take_due_probes(&mut self, now: Instant) -> Vec<ProbeTarget> {
         self.remove_expired(now);
         let mut probes = Vec::new();
         for (ValidatorInstance { validator, address }, member) in &mut self.instances {
@@ -520,7 +520,7 @@ impl ValidatorRoster {
                 && !*probing
             {
                 *probing = true;
-                probes.push(Probe { address: address.clone(), validator: Some(*validator) });
+                probes.push(ProbeTarget { address: address.clone(), validator: Some(*validator) });
             }
         }
         // Keep probing a configured address whose key is outside the validator set. It receives no bundles, so only a
@@ -536,7 +536,7 @@ impl ValidatorRoster {
                 && !known_addresses.contains(address)
             {
                 configured_address.is_probing = true;
-                probes.push(Probe { address: address.clone(), validator: None });
+                probes.push(ProbeTarget { address: address.clone(), validator: None });
             }
         }
         probes
@@ -618,8 +618,8 @@ impl ValidatorRoster {
             in_flight_bundle_count: member.in_flight_bundle_count(options),
             latency_p95: member.latencies.p95(),
             certified_bundle_count: member.certified_bundle_count,
-            failure_count: member.failure_count,
-            refusal_count: member.refusal_count,
+            failed_call_count: member.failed_call_count,
+            refused_call_count: member.refused_call_count,
         });
         let known_addresses: BTreeSet<&Address> = self.instances.keys().map(|instance| &instance.address).collect();
         let unresolved_addresses =
@@ -631,8 +631,8 @@ impl ValidatorRoster {
             in_flight_bundle_count: 0,
             latency_p95: None,
             certified_bundle_count: 0,
-            failure_count: u64::from(configured_address.failure_count),
-            refusal_count: 0,
+            failed_call_count: u64::from(configured_address.failure_count),
+            refused_call_count: 0,
         });
         members.chain(unresolved_addresses).collect()
     }

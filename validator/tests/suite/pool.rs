@@ -99,16 +99,16 @@ async fn capacity_is_divided_by_the_required_certificates() {
     let network = network(&[1, 2, 3, 4]);
     let pool = pool(&network, &[1, 2, 3, 4]);
     let capacity = |required: u16, keys: &[u8]| pool.capacity(&validator_set(1, required, keys));
-    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { total_slots: 4, idle_slots: 4 });
-    assert_eq!(capacity(2, &[1, 2, 3]), PoolCapacity { total_slots: 1, idle_slots: 1 });
-    assert_eq!(capacity(1, &[9]), PoolCapacity { total_slots: 0, idle_slots: 0 });
+    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { total_bundle_slots: 4, idle_bundle_slots: 4 });
+    assert_eq!(capacity(2, &[1, 2, 3]), PoolCapacity { total_bundle_slots: 1, idle_bundle_slots: 1 });
+    assert_eq!(capacity(1, &[9]), PoolCapacity { total_bundle_slots: 0, idle_bundle_slots: 0 });
     let all = validator_set(1, 1, &[1, 2, 3, 4]);
     let busy = async {
         sleep(Duration::from_millis(5)).await;
-        assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { total_slots: 4, idle_slots: 1 });
+        assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { total_bundle_slots: 4, idle_bundle_slots: 1 });
     };
     futures::join!(join_all((0..3).map(|_| certify(&pool, &all))), busy);
-    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { total_slots: 4, idle_slots: 4 });
+    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { total_bundle_slots: 4, idle_bundle_slots: 4 });
 }
 
 #[tokio::test(start_paused = true)]
@@ -152,7 +152,7 @@ async fn a_straggler_is_hedged_and_its_late_response_is_harmless() {
     sleep(Duration::from_secs(5)).await;
     assert_eq!(validator_state(&pool, 2), ValidatorState::Healthy);
     assert!(pool.status().iter().all(|status| status.in_flight_bundle_count == 0));
-    assert_eq!(pool.metrics().failure_count, 0);
+    assert_eq!(pool.metrics().failed_call_count, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -203,7 +203,7 @@ async fn concurrent_failed_calls_count_as_one_failure() {
     let set = validator_set(1, 1, &[1, 200]);
     join_all((0..8).map(|_| certify(&pool, &set))).await.into_iter().for_each(|result| drop(result.unwrap()));
     assert!(matches!(validator_state(&pool, 1), ValidatorState::Probation { failure_count: 1, .. }));
-    assert_eq!((pool.metrics().failure_count, pool.metrics().local_fallback_bundle_count), (8, 8));
+    assert_eq!((pool.metrics().failed_call_count, pool.metrics().local_fallback_bundle_count), (8, 8));
 }
 
 #[tokio::test(start_paused = true)]
@@ -432,7 +432,7 @@ async fn an_overloaded_validator_is_not_called_before_its_retry_time() {
         certify(&pool, &set).await.unwrap();
     }
     assert!(network.call_count(&address(1)) <= 2);
-    assert_eq!((pool.metrics().failure_count, validator_state(&pool, 1)), (0, ValidatorState::Healthy));
+    assert_eq!((pool.metrics().failed_call_count, validator_state(&pool, 1)), (0, ValidatorState::Healthy));
     // If the overloaded validator is the only one, the pool retries it, and falls back to local validation only after
     // repeated refusals.
     let alone = crate::support::validator_set(2, 1, &[1, 200]);

@@ -27,11 +27,11 @@ async fn certify_and_list_signers(pool: &ValidatorPool, set: &ValidatorSet) -> R
     Ok(certificates.iter().map(|certificate| certificate.validator).collect())
 }
 
-/// Calls `check_certificate_availability` twice a second for `seconds`, as a node does. Returns the pool's final report
+/// Calls `probe_certificate_availability` twice a second for `seconds`, as a node does. Returns the pool's final report
 /// on whether enough validators are available.
 async fn poll_certificate_supply(seconds: u32, pool: &ValidatorPool, set: &ValidatorSet) -> CertificateAvailability {
     for _ in 0..seconds * 2 {
-        assert_eq!(pool.check_certificate_availability(set), pool.certificate_availability(set));
+        assert_eq!(pool.probe_certificate_availability(set), pool.certificate_availability(set));
         sleep(Duration::from_millis(500)).await;
     }
     pool.certificate_availability(set)

@@ -59,7 +59,7 @@ impl ArchiveModel {
             let next = self.attestations.last_key_value().map_or(1, |(number, _)| number + 1);
             let Some(new) = retained_attestations(replica.state(), next) else { continue };
             new.into_iter().try_for_each(|(number, bytes)| self.add_attestation(number, &bytes))?;
-            let status = replica.state().proof_status();
+            let status = replica.state().proof_progress();
             self.archive.world.count_checks(Property::GaplessProofs, 1);
             for batch in 1..=status.attested_through_batch {
                 let (proofs, required) =
@@ -85,7 +85,7 @@ impl ArchiveModel {
             let state = replica.state();
             first_retained = state.earliest_evidence_batch().max(first_retained);
             let Some(retained) = retained_attestations(state, 1) else { continue };
-            let applied = self.unchecked_attestations.range(..=state.proof_status().attestation_count);
+            let applied = self.unchecked_attestations.range(..=state.proof_progress().attestation_count);
             pruned.extend(applied.filter(|number| !retained.contains_key(*number)));
         }
         if self.last_archived_batch + 1 < first_retained || !pruned.is_empty() {

@@ -166,7 +166,7 @@ async fn await_progress(ArchiveNemesis { archive, provers, .. }: &ArchiveNemesis
                     && it.stuck_reason.is_none()
                     && it.faults_by_node_address.is_empty()
             });
-        if has_resumed && states().all(|state| state.proof_status().attested_through_batch == newest) {
+        if has_resumed && states().all(|state| state.proof_progress().attested_through_batch == newest) {
             return;
         }
         if Instant::now() > deadline {

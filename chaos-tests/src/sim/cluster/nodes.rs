@@ -213,7 +213,7 @@ impl SimCluster {
             validator_pool: pool,
             validator_service: validation,
             flush_thresholds: flush_size,
-            history_filter_bytes: state::FILTER_BYTES_DEFAULT,
+            history_bloom_filter_bytes_max: state::FILTER_BYTES_DEFAULT,
             // Only node 1 processes small entries inline, while the other nodes prepare every entry ahead of applying
             // it. This tests that both code paths give the same result.
             inline_entry_bytes_max: if id == 1 { node::state_machine::INLINE_ENTRY_BYTES_MAX } else { 0 },

@@ -91,7 +91,7 @@ impl KeyService for FirmKeys {
         Ok(Arc::new(key_from_source(source)))
     }
 
-    fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
+    fn create_key(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
         Err(DeskFault::InvalidSettings(format!("no key is made for {name} in a simulation")))
     }
 }

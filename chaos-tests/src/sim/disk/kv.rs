@@ -379,7 +379,7 @@ impl KvStore for SimKvStore {
                 kind,
                 name: format!("{kind:?}"),
                 size_bytes: SCRUB_ITEM_BYTES,
-                verify_next_chunk: Box::new(step),
+                verify_next_bytes: Box::new(step),
             }
         };
         Ok([StoredDataKind::Tables, StoredDataKind::Snapshot].map(item).into())

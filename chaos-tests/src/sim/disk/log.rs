@@ -382,7 +382,7 @@ impl LogEngine for SimLogEngine {
             kind: StoredDataKind::Log,
             name: "Log".to_owned(),
             size_bytes: SCRUB_ITEM_BYTES,
-            verify_next_chunk: Box::new(step),
+            verify_next_bytes: Box::new(step),
         }]
     }
 

@@ -45,7 +45,7 @@ impl Attacker {
         self.world.count_checks(Property::Authority, 1);
         let deadline = Instant::now() + WATCH_DURATION;
         while Instant::now() < deadline {
-            if matches!(replica.state().transaction(&forged), Ok(Some(_))) {
+            if matches!(replica.state().transaction_batch_and_index(&forged), Ok(Some(_))) {
                 let message = format!("node {victim} has installed a forged snapshot, in which {forged} happened");
                 self.world.record_violation(Property::Authority, message);
                 return None;
@@ -66,7 +66,7 @@ impl Attacker {
         let log_time = head.log_time.max(LogTime::from_unix_millis(NodeClock::exact(&self.world).unix_millis()));
         let entry = LogEntry { log_time, payload: LogPayload::Bundle(CertifiedBundle { bundle, certificates }) };
         state.apply(&Serial, 0, Some(&entry.encode()), state.applied_raft_position()?).ok()?;
-        state.transaction(&forged.id()).ok()?.map(|_| forged.id())
+        state.transaction_batch_and_index(&forged.id()).ok()?.map(|_| forged.id())
     }
 
     /// Appends a log entry that has no effect.

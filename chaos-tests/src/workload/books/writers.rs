@@ -58,7 +58,7 @@ impl KeyService for DeskKeys {
         Ok(["issuer", "shop", "buyer"].map(str::to_owned).into_iter().zip(signers).collect())
     }
 
-    fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
+    fn create_key(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
         Err(DeskFault::InvalidSettings(format!("the workload makes no key for {name}")))
     }
 }

@@ -148,7 +148,7 @@ impl LedgerWithProver {
             entropy: Arc::new(parts.simulation.fork()),
             checks_synchronously: true,
             checkpoint_sources: Vec::new(),
-            archive: None,
+            log_archive: None,
         };
         let options = AttesterOptions::new(cluster.identity().cluster, prover_key(), self.directory.path().to_owned());
         let group = TaskGroup::new();
@@ -184,7 +184,7 @@ impl LedgerWithProver {
 
     /// Commits `attestation`, and checks that the ledger then prunes beyond the previously attested batches.
     async fn commit_attestation(&self, attestation: Vec<u8>) -> ScenarioResult {
-        let attested = self.state().proof_status().attested_through_batch;
+        let attested = self.state().proof_progress().attested_through_batch;
         self.scenario
             .run_on(1, async move |it| it.commit_attestation(attestation, Instant::now() + SECOND * 10).await)
             .await
@@ -213,7 +213,7 @@ impl LedgerWithProver {
     /// Waits until every batch is attested and pruning has followed.
     async fn await_catch_up(&self) -> ScenarioResult {
         let (state, stuck) = (self.state(), || self.attester().metrics().stuck_reason);
-        let has_ended = || state.proof_status().attested_through_batch == state.head().batch || stuck().is_some();
+        let has_ended = || state.proof_progress().attested_through_batch == state.head().batch || stuck().is_some();
         self.scenario.require_eventually("the prover does not catch up", has_ended).await?;
         stuck().map_or(Ok(()), Err)?;
         require(state.earliest_evidence_batch() > 1, "nothing is pruned")

@@ -256,7 +256,7 @@ async fn an_idle_node_is_not_ready_if_only_its_peers_can_get_certificates(seed: 
     for node in [follower, leader] {
         scenario.fixture.network.block_connections(&scenario.cluster.address(node), &scenario.validator_address());
         scenario.check_reports_condition(&[node], "no_validator").await?;
-        require(!scenario.replica(node).can_get_certificates(), "the node claims to have certificates")?;
+        require(!scenario.replica(node).has_enough_validators(), "the node claims to have certificates")?;
         require(
             scenario.write_via_node(node).await == Err(ProblemKind::NoValidators),
             "clients are not sent elsewhere",

@@ -54,7 +54,7 @@ impl Scenario {
 
     async fn await_full_attestation(&self) -> ScenarioResult {
         let is_attested =
-            |state: &state::LedgerState| state.proof_status().attested_through_batch == state.head().batch;
+            |state: &state::LedgerState| state.proof_progress().attested_through_batch == state.head().batch;
         self.require_eventually("the prover does not catch up", || is_attested(self.replica(1).state())).await
     }
 

@@ -142,7 +142,7 @@ impl ArchivedLedger {
     /// Waits until the latest batch is attested, and checks that it is pruned after the retention period.
     async fn check_pruning_resumes(&mut self) -> ScenarioResult {
         let state = self.state();
-        let is_attested = || state.proof_status().attested_through_batch == state.head().batch;
+        let is_attested = || state.proof_progress().attested_through_batch == state.head().batch;
         self.scenario.require_eventually("attestation does not reach the head", is_attested).await?;
         let head = state.head().batch;
         self.add_batches(RETENTION_BATCHES + 5).await?;
@@ -316,7 +316,7 @@ async fn a_long_attestation_interval_does_not_cap_throughput(seed: u64) -> Scena
             ledger.configure(ConfigurationChange::KeepHistory(Some(days * 86_400_000))).await;
         }
         sleep(SECOND).await;
-        let (status, head) = (ledger.state().proof_status(), ledger.state().head().batch);
+        let (status, head) = (ledger.state().proof_progress(), ledger.state().head().batch);
         require(
             head - status.attested_through_batch < ATTESTATION_BATCHES_MAX,
             &format!("{} of {head} batches are attested", status.attested_through_batch),

@@ -49,14 +49,14 @@ async fn recover_from_false_refutation(seed: u64, steps: [RecoveryStep; 2]) -> S
         scenario.run_on(survivor, async move |it| it.configure(change, deadline).await).await.unwrap();
     };
     let progress =
-        |number| scenario.replica(survivor).state().proof_status().progress_by_prover.remove(&key(number).party())?;
+        |number| scenario.replica(survivor).state().proof_progress().progress_by_prover.remove(&key(number).party())?;
     configure(ConfigurationChange::AddProvers(vec![key(OLD_KEY_SEED).party(), key(NEW_KEY_SEED).party()])).await;
     scenario.commit_sentinel_write(survivor).await?;
     let old = start_prover(&scenario, OLD_KEY_SEED, directory.path()).await;
     scenario
         .require_eventually("no alarm is raised", || progress(OLD_KEY_SEED).is_some_and(|it| it.alarm.is_some()))
         .await?;
-    let batch = progress(OLD_KEY_SEED).unwrap().last_batch;
+    let batch = progress(OLD_KEY_SEED).unwrap().last_attested_batch;
     crash_prover(old).await;
     for step in steps {
         require(!audit_passes(&scenario, batch).await, "an audit passes before the recovery is complete")?;
@@ -113,7 +113,7 @@ async fn start_prover(scenario: &Scenario, number: u8, directory: &Path) -> (Tas
         entropy: Arc::new(world.fork()),
         checks_synchronously: true,
         checkpoint_sources: Vec::new(),
-        archive: None,
+        log_archive: None,
     };
     let attester = group.spawn(async move { Attester::start(options, dependencies) }).await.unwrap().unwrap();
     (group, attester)

@@ -24,7 +24,7 @@ const READ_AHEAD_OBJECTS_AND_BYTES_MAX: (usize, u64) = (32, 4 << 20);
 /// The capacity of the log object cache: a number of objects, and a total size in bytes. The cache helps audits, which
 /// read each object twice in quick succession, for its batches and then for its attestations.
 const CACHED_OBJECTS_AND_BYTES_MAX: (usize, usize) = (128, 32 << 20);
-const CACHED_MANIFESTS_MAX: usize = 4;
+const CACHED_SEGMENT_MANIFESTS_MAX: usize = 4;
 
 /// A range of consecutive batches in the archive, covered either by one segment of the index or by one log object that
 /// is not indexed yet.
@@ -51,7 +51,7 @@ pub(super) struct LogCatalog {
     existing_object_batch_ranges: Option<Vec<(u64, u64)>>,
     extents: Vec<LogExtent>,
     unindexed_entries_by_batch_range: BTreeMap<(u64, u64), Arc<[IndexEntry]>>,
-    manifest_cache: VecDeque<(IndexSegment, Arc<[IndexEntry]>)>,
+    segment_manifest_cache: VecDeque<(IndexSegment, Arc<[IndexEntry]>)>,
     object_cache: VecDeque<((u64, u64), Arc<LogObject>, usize)>,
 }
 
@@ -69,7 +69,7 @@ impl LogCatalog {
             existing_object_batch_ranges: listing,
             extents,
             unindexed_entries_by_batch_range: unindexed,
-            manifest_cache: manifests,
+            segment_manifest_cache: manifests,
             object_cache: objects,
         }
     }
@@ -84,12 +84,12 @@ impl LogCatalog {
 
     /// Reloads the list of index segments, and the list of log objects that are not indexed yet.
     pub(super) async fn refresh(&mut self) -> Result<(), RepositoryFault> {
-        let (segments, _) = self.repository.list_index_segments().await?;
+        let (segments, _) = self.repository.list_current_and_obsolete_segments().await?;
         let indexed_batches: BatchSet =
             segments.iter().map(|segment| segment.first_batch..=segment.last_batch).collect();
         let mut extents: Vec<_> = segments.into_iter().map(LogExtent::Indexed).collect();
         for unindexed_range in Vec::from_iter(BatchSet::from(1..=u64::MAX).difference(&indexed_batches).ranges()) {
-            let log = self.repository.list_log_objects_starting_in(unindexed_range).await?;
+            let log = self.repository.list_log_object_ranges_starting_in(unindexed_range).await?;
             for contiguous in batches_in_objects(&log).ranges() {
                 extents.extend(
                     contiguous_objects_after(&log, contiguous.start() - 1).into_iter().map(LogExtent::Unindexed),
@@ -117,7 +117,7 @@ impl LogCatalog {
             // after all its log objects have expired.
             let first_retained = self
                 .repository
-                .list_log_objects_starting_in(1..=oldest.last_batch)
+                .list_log_object_ranges_starting_in(1..=oldest.last_batch)
                 .await?
                 .first()
                 .map_or(oldest.last_batch + 1, |(first, _)| *first);
@@ -343,12 +343,12 @@ impl LogCatalog {
             }
             return Ok(Arc::clone(&self.unindexed_entries_by_batch_range[&range]));
         };
-        if let Some((_, entries)) = self.manifest_cache.iter().find(|(cached, _)| *cached == segment) {
+        if let Some((_, entries)) = self.segment_manifest_cache.iter().find(|(cached, _)| *cached == segment) {
             return Ok(Arc::clone(entries));
         }
         let entries: Arc<[IndexEntry]> = self.repository.get_decoded::<Vec<IndexEntry>>(&segment.path()).await?.into();
-        self.manifest_cache.push_front((segment, Arc::clone(&entries)));
-        self.manifest_cache.truncate(CACHED_MANIFESTS_MAX);
+        self.segment_manifest_cache.push_front((segment, Arc::clone(&entries)));
+        self.segment_manifest_cache.truncate(CACHED_SEGMENT_MANIFESTS_MAX);
         Ok(entries)
     }
 

@@ -19,12 +19,12 @@ use crate::SearchKey;
 #[derive(Debug, Clone)]
 pub struct ArchivedTransaction {
     /// The head after the transaction's batch.
-    pub head: Head,
+    pub head_after_batch: Head,
     /// The transaction's id, log position and outcome.
     pub outcome: OutcomeRecord,
     /// The transaction's settlement events.
     pub events: Vec<SettlementEvent>,
-    bytes: Vec<u8>,
+    transaction_bytes: Vec<u8>,
 }
 
 impl ArchivedTransaction {
@@ -32,10 +32,10 @@ impl ArchivedTransaction {
         let (outcome, bytes) =
             (record.records.get(position)?.clone(), record.transaction_bytes(position, &Limits::V1)?);
         Some(Self {
-            head: record.head,
+            head_after_batch: record.head,
             events: outcome.events(&ReceivedTransaction::decode(&bytes).ok()?),
             outcome,
-            bytes,
+            transaction_bytes: bytes,
         })
     }
 }
@@ -67,7 +67,7 @@ impl ArchiveReader {
         signed: &SignedHead,
         nodes: Option<&Client>,
     ) -> Result<TransactionProof, Problem> {
-        let (head, batch, index) = (&signed.head, archived.head.batch, archived.outcome.sequence.get());
+        let (head, batch, index) = (&signed.head, archived.head_after_batch.batch, archived.outcome.sequence.get());
         let inclusion = assemble_proof(ProofPlan::inclusion(index, head.size.get()), self, nodes).await?;
         verify_inclusion(&archived.outcome.leaf(), index, head.size.get(), &inclusion, &head.log_root).map_err(|fault| {
             let message = format!(
@@ -92,7 +92,7 @@ impl ArchiveReader {
             attestations.extend(none_if_unavailable(path)?.map(|path| (attestation, path.hashes)));
         }
         let receipt = Receipt { record: archived.outcome.clone(), inclusion, head: signed.clone() };
-        let proof = TransactionProof { transaction: archived.bytes.clone(), receipt, attestations };
+        let proof = TransactionProof { transaction: archived.transaction_bytes.clone(), receipt, attestations };
         match nodes {
             Some(nodes) => nodes.remove_superseded_attestations(proof).await,
             None => Ok(proof),

@@ -120,7 +120,7 @@ impl Fixture {
     }
 
     async fn update_index(&self) {
-        let log = self.repository.list_log_objects().await.unwrap();
+        let log = self.repository.list_log_object_ranges().await.unwrap();
         self.repository.remove_stale_segments(&log).await.unwrap();
         self.repository.update_index(&log, &async |size| assembly::frontier(size, &self.subtrees)).await.unwrap();
     }
@@ -198,7 +198,7 @@ async fn the_index_handles_gaps_overlaps_replaced_objects_and_expiry() {
     assert!(fixture.reader().read_batches_from(30).await.unwrap_err().message.contains(&log_object_path((30, 31))));
     let limited = ArchiveReader::with_existing_log_objects(
         fixture.repository.clone(),
-        fixture.repository.list_log_objects().await.unwrap(),
+        fixture.repository.list_log_object_ranges().await.unwrap(),
     );
     assert_eq!(limited.read_batches_from(20).await.unwrap(), fixture.records(20..=29));
     for gap in [1..=19, 30..=31, 50..=69] {
@@ -211,7 +211,7 @@ async fn the_index_handles_gaps_overlaps_replaced_objects_and_expiry() {
     for (snapshot, time_ms, first) in [(100, 10, 10), (60, 100, 59)] {
         fixture.repository.expire_log(snapshot, Some(time_ms)).await.unwrap();
         assert_eq!(
-            batches_in_objects(&fixture.repository.list_log_objects().await.unwrap()),
+            batches_in_objects(&fixture.repository.list_log_object_ranges().await.unwrap()),
             (first..=BATCH_COUNT).into()
         );
     }

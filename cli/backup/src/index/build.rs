@@ -29,7 +29,7 @@ impl Repository {
         log: &[(u64, u64)],
         fetch_frontier: &impl AsyncFn(u64) -> Option<MerkleFrontier>,
     ) -> Result<(), RepositoryFault> {
-        let (mut segments, _) = self.list_index_segments().await?;
+        let (mut segments, _) = self.list_current_and_obsolete_segments().await?;
         let stored_batches = batches_in_objects(log);
         for pending in stored_batches
             .difference(&segments.iter().map(|segment| segment.first_batch..=segment.last_batch).collect::<BatchSet>())
@@ -70,7 +70,7 @@ impl Repository {
     /// so that the next index update rebuilds them.
     pub(crate) async fn remove_stale_segments(&self, log: &[(u64, u64)]) -> Result<(), RepositoryFault> {
         let first_stored_batch = log.first().map_or(u64::MAX, |(first_stored_batch, _)| *first_stored_batch);
-        let (segments, replaced) = self.list_index_segments().await?;
+        let (segments, replaced) = self.list_current_and_obsolete_segments().await?;
         for segment in replaced {
             drop(self.delete_segment(&segment).await);
         }

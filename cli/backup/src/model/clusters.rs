@@ -145,25 +145,25 @@ impl BackupSimulation {
 
 pub(super) struct ModelNode {
     shared: SharedSimulation,
-    endpoint: usize,
+    endpoint_index: usize,
 }
 
 impl ModelNode {
     pub(super) fn new(shared: &SharedSimulation, endpoint: usize) -> Self {
-        Self { shared: shared.clone(), endpoint }
+        Self { shared: shared.clone(), endpoint_index: endpoint }
     }
 
     fn query_cluster<T>(&self, query: impl FnOnce(&ModelCluster) -> Result<T, Problem>) -> Result<T, Problem> {
         let simulation = self.shared.lock();
-        let cluster =
-            simulation.cluster_index_by_endpoint[self.endpoint].and_then(|cluster| simulation.clusters.get(cluster));
+        let cluster = simulation.cluster_index_by_endpoint[self.endpoint_index]
+            .and_then(|cluster| simulation.clusters.get(cluster));
         query(cluster.ok_or_else(|| Problem::new(ProblemKind::Unreachable, "nothing listens"))?)
     }
 }
 
 impl BackupNode for ModelNode {
     fn address(&self) -> &str {
-        ["a:7400", "b:7400"][self.endpoint]
+        ["a:7400", "b:7400"][self.endpoint_index]
     }
 
     async fn fetch_report(&self) -> Result<NodeReport, Problem> {
@@ -171,7 +171,7 @@ impl BackupNode for ModelNode {
         let time_ms = self.shared.lock().ledger_start_ms + elapsed_ms;
         self.query_cluster(|cluster| {
             let members = [(1, vec![cluster.id])].into();
-            let identity = ClusterIdentity { incarnation: cluster.incarnation(), members };
+            let identity = ClusterIdentity { incarnation: cluster.incarnation(), member_ids_and_keys: members };
             Ok(NodeReport { head: cluster.head(), identity, ledger_time_ms: time_ms })
         })
     }

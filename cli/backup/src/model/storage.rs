@@ -52,7 +52,7 @@ pub(super) struct ModelStorage {
     writer_process_history: Vec<usize>,
     last_lease_holder: Option<usize>,
     backed_up_heads: Vec<Head>,
-    owning_cluster: Option<u8>,
+    backed_up_cluster_id: Option<u8>,
 }
 
 impl ModelStorage {
@@ -65,7 +65,7 @@ impl ModelStorage {
             writer_process_history: Vec::new(),
             last_lease_holder: None,
             backed_up_heads: Vec::new(),
-            owning_cluster: None,
+            backed_up_cluster_id: None,
         }
     }
 
@@ -140,10 +140,10 @@ impl BackupSimulation {
         let is_linear =
             self.clusters.iter().any(|cluster| self.storage.backed_up_heads.iter().all(|head| cluster.contains(head)));
         self.check_invariant(is_linear, || format!("two histories are mixed, at batch {}", head.batch));
-        let is_same_incarnation = self.storage.owning_cluster.is_none_or(|owner| owner == cluster);
+        let is_same_incarnation = self.storage.backed_up_cluster_id.is_none_or(|owner| owner == cluster);
         self.check_invariant(is_same_incarnation, || format!("two incarnations are mixed, at batch {}", head.batch));
         if has_incarnation {
-            self.storage.owning_cluster = Some(cluster);
+            self.storage.backed_up_cluster_id = Some(cluster);
         }
     }
 }
@@ -154,14 +154,14 @@ pub(super) struct ModelProcess(ModelConnection);
 #[derive(Debug, Clone)]
 struct ModelConnection {
     shared: SharedSimulation,
-    process: usize,
+    process_index: usize,
     rights: AccessRights,
 }
 
 pub(super) fn start_process(shared: &SharedSimulation, rights: AccessRights) -> ModelProcess {
     let processes = &mut shared.lock().storage.processes;
     processes.push(ProcessState::default());
-    ModelProcess(ModelConnection { shared: shared.clone(), process: processes.len() - 1, rights })
+    ModelProcess(ModelConnection { shared: shared.clone(), process_index: processes.len() - 1, rights })
 }
 
 impl ModelProcess {
@@ -170,13 +170,13 @@ impl ModelProcess {
     }
 
     pub(super) fn has_no_recent_failure(&self) -> bool {
-        self.0.shared.lock().storage.has_no_recent_failure(self.0.process)
+        self.0.shared.lock().storage.has_no_recent_failure(self.0.process_index)
     }
 }
 
 impl Drop for ModelProcess {
     fn drop(&mut self) {
-        self.0.shared.0.lock().storage.processes[self.0.process].has_exited = true;
+        self.0.shared.0.lock().storage.processes[self.0.process_index].has_exited = true;
     }
 }
 
@@ -208,14 +208,15 @@ impl ModelConnection {
     fn choose_outcome(&self) -> RequestOutcome {
         let (mut simulation, now) = (self.shared.lock(), Instant::now());
         let storage = &simulation.storage;
-        let outcome = if now < storage.outage_until || Some(now) < storage.processes[self.process].disconnected_until {
-            simulation.choose(&[RequestOutcome::Refused, RequestOutcome::RequestLost])
-        } else if now < storage.flaky_until && simulation.random_below(3) == 0 {
-            simulation.choose(&[RequestOutcome::Refused, RequestOutcome::RequestLost, RequestOutcome::ResponseLost])
-        } else {
-            return RequestOutcome::Succeeded;
-        };
-        simulation.storage.processes[self.process].last_failure_at = Some(now);
+        let outcome =
+            if now < storage.outage_until || Some(now) < storage.processes[self.process_index].disconnected_until {
+                simulation.choose(&[RequestOutcome::Refused, RequestOutcome::RequestLost])
+            } else if now < storage.flaky_until && simulation.random_below(3) == 0 {
+                simulation.choose(&[RequestOutcome::Refused, RequestOutcome::RequestLost, RequestOutcome::ResponseLost])
+            } else {
+                return RequestOutcome::Succeeded;
+            };
+        simulation.storage.processes[self.process_index].last_failure_at = Some(now);
         simulation.count_event("requests failed");
         outcome
     }
@@ -234,7 +235,7 @@ impl ObjectStorage for ModelConnection {
     }
 
     fn store<'a>(&'a self, name: &'a str, content: Bytes) -> StorageFuture<'a, ()> {
-        self.write_request(move |simulation| simulation.store_object(self.process, name, &content)).boxed()
+        self.write_request(move |simulation| simulation.store_object(self.process_index, name, &content)).boxed()
     }
 
     fn list_objects<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
@@ -257,7 +258,7 @@ impl ObjectStorage for ModelConnection {
     fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()> {
         let remove = move |simulation: &mut BackupSimulation| {
             for name in names {
-                simulation.record_object_modification(self.process, name);
+                simulation.record_object_modification(self.process_index, name);
                 simulation.storage.objects.remove(name);
             }
         };

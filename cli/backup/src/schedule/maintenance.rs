@@ -19,13 +19,13 @@ use crate::log::{LogEnd, batches_in_objects};
 use crate::source::{BackupNode, NodeReport};
 
 /// The minimum pause between two maintenance runs, as a multiple of the log backup interval.
-const LOG_INTERVALS_PER_MAINTENANCE: u32 = 3;
+const LOG_BACKUP_INTERVALS_PER_MAINTENANCE: u32 = 3;
 /// Throttles maintenance, which lists the whole log on every run. The pause after a run is at least this multiple of
 /// the listing time, or of the run's duration if the run failed.
 const PAUSE_TO_WORK_TIME_RATIO_MIN: u32 = 10;
 /// The maximum duration of a failed maintenance run that counts towards the pause before the next run. The cap prevents
 /// a very long pause after a storage outage.
-const FAILURE_BACKOFF_BASE_MAX: Duration = Duration::from_secs(6);
+const FAILED_RUN_WORK_TIME_MAX: Duration = Duration::from_secs(6);
 
 impl<N: BackupNode> BackupJob<N> {
     pub(super) async fn maintenance_loop(&self) -> Result<Infallible, RepositoryFault> {
@@ -37,12 +37,12 @@ impl<N: BackupNode> BackupJob<N> {
                 Ok(listing_time) => listing_time,
                 Err(fault) => self
                     .record_failure_unless_fatal("archive", fault)
-                    .map(|()| started.elapsed().min(FAILURE_BACKOFF_BASE_MAX))?,
+                    .map(|()| started.elapsed().min(FAILED_RUN_WORK_TIME_MAX))?,
             };
             let pause = self
                 .plan
-                .log_interval
-                .saturating_mul(LOG_INTERVALS_PER_MAINTENANCE)
+                .log_backup_interval
+                .saturating_mul(LOG_BACKUP_INTERVALS_PER_MAINTENANCE)
                 .max(cost * PAUSE_TO_WORK_TIME_RATIO_MIN);
             let _due_or_needed = timeout(pause, self.maintenance_trigger.notified()).await;
         }
@@ -54,7 +54,7 @@ impl<N: BackupNode> BackupJob<N> {
         &self,
         checked_gaps: &mut Option<BatchSet>,
     ) -> Result<Duration, RepositoryFault> {
-        let (started, newest) = (Instant::now(), self.metrics.borrow().last_batch);
+        let (started, newest) = (Instant::now(), self.metrics.borrow().last_restorable_batch);
         let mut log = self.refresh_repository_report(newest).await?;
         // Count at most 1 ms per listed object, so that time spent waiting out a storage outage does not lengthen the
         // next pause.
@@ -93,7 +93,7 @@ impl<N: BackupNode> BackupJob<N> {
     /// Lists the log objects, and publishes a new report of the repository's contents. Batches after `newest` are
     /// carried over from the old report, because they may have been stored during the listing.
     async fn refresh_repository_report(&self, newest: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        let log = self.repository.list_log_objects().await?;
+        let log = self.repository.list_log_object_ranges().await?;
         let report = self.repository.build_report(&log).await?;
         self.repository_report.send_modify(|contents| {
             let newer_batches = batch_set_from_wire(&contents.log).difference(&(0..=newest).into());

@@ -18,7 +18,7 @@ use crate::resolver::StorageHttpConnector;
 /// The variables that name a CA certificate file. The TLS library reads `SSL_CERT_FILE` only from the environment, so a
 /// value from a settings file is applied here.
 const CA_FILE_VARIABLES: [&str; 2] = ["AWS_CA_BUNDLE", "SSL_CERT_FILE"];
-const KEY_FILE_VARIABLES: [&str; 4] =
+const GOOGLE_KEY_FILE_VARIABLES: [&str; 4] =
     ["GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH", "SERVICE_ACCOUNT"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl<'a> Bucket<'a> {
             ("s3", true) => Provider::S3,
             ("gs", true) => Provider::Google,
             ("az", true) => Provider::Azure,
-            _ => return Err(RepositoryFault::Location(format!("{location} is not a supported location"))),
+            _ => return Err(RepositoryFault::UnusableLocation(format!("{location} is not a supported location"))),
         };
         Ok(Some(Self { provider, name, path }))
     }
@@ -95,7 +95,7 @@ impl<'a> Bucket<'a> {
         let has_any = |names: &[&'static str]| settings.first_defined_variable(names).is_some();
         match self.provider {
             Provider::S3 => has_any(&["AWS_SECRET_ACCESS_KEY"]),
-            Provider::Google => has_any(&KEY_FILE_VARIABLES) || has_any(&["GOOGLE_SERVICE_ACCOUNT_KEY"]),
+            Provider::Google => has_any(&GOOGLE_KEY_FILE_VARIABLES) || has_any(&["GOOGLE_SERVICE_ACCOUNT_KEY"]),
             Provider::Azure => {
                 has_any(&["AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY", "AZURE_STORAGE_SAS_TOKEN"])
             }
@@ -106,19 +106,19 @@ impl<'a> Bucket<'a> {
     /// needs them.
     pub(super) fn validate_settings(&self, settings: &StorageSettings) -> Result<(), StorageSettingsFault> {
         let mut local = settings.clone();
-        let names_file = |name: &str| CA_FILE_VARIABLES.contains(&name) || KEY_FILE_VARIABLES.contains(&name);
+        let names_file = |name: &str| CA_FILE_VARIABLES.contains(&name) || GOOGLE_KEY_FILE_VARIABLES.contains(&name);
         local.0.retain(|name, value| !names_file(name) || Path::new(value).exists());
         local.0.insert(format!("{}DISABLE_SYSTEM_CERTIFICATES", self.provider.variable_prefix()), "true".to_owned());
         if self.provider == Provider::Google && !self.has_credentials(&local) {
             // Check only the endpoint settings. Building a Google client without credentials would fall back to the
             // current user's credentials.
-            return self.check_addresses(&local).map_err(StorageSettingsFault);
+            return self.check_region_and_endpoint(&local).map_err(StorageSettingsFault);
         }
         self.client(&local).map(drop)
     }
 
     pub(crate) fn client(&self, settings: &StorageSettings) -> Result<impl ObjectStore + use<>, StorageSettingsFault> {
-        self.check_addresses(settings).map_err(StorageSettingsFault)?;
+        self.check_region_and_endpoint(settings).map_err(StorageSettingsFault)?;
         let connector = StorageHttpConnector { ca_certificates: load_ca_certificates(settings)? };
         let store = self.build_object_store(settings, connector).map_err(|fault| {
             // Replace each quoted value in the library's error with its variable's name, which hides secrets and
@@ -137,7 +137,7 @@ impl<'a> Bucket<'a> {
 
     /// Checks the region and the endpoint URL, because the storage library accepts values from which it later cannot
     /// build a request.
-    fn check_addresses(&self, settings: &StorageSettings) -> Result<(), String> {
+    fn check_region_and_endpoint(&self, settings: &StorageSettings) -> Result<(), String> {
         let is_s3 = self.provider == Provider::S3;
         if let Some((name, region)) = settings.first_defined_variable(&["AWS_REGION", "AWS_DEFAULT_REGION"])
             && is_s3

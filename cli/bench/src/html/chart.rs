@@ -8,7 +8,7 @@ use plotters::coord::types::RangedCoordf64;
 use plotters::prelude::*;
 
 /// The width and height of a chart in SVG units. HTML pages scale the chart to their width.
-const CHART_SIZE: (u32, u32) = (560, 270);
+const CHART_WIDTH_AND_HEIGHT: (u32, u32) = (560, 270);
 /// The font size in SVG units. The backend draws text slightly smaller.
 const FONT_SIZE: u32 = 15;
 /// The maximum number of dots on a chart line. A line with more points is drawn without dots.
@@ -109,7 +109,7 @@ impl Chart {
     /// Renders the chart as SVG.
     pub(super) fn to_svg(&self) -> String {
         let mut text = String::new();
-        self.draw(&SVGBackend::with_string(&mut text, CHART_SIZE).into_drawing_area())
+        self.draw(&SVGBackend::with_string(&mut text, CHART_WIDTH_AND_HEIGHT).into_drawing_area())
             .expect("drawing into memory cannot fail");
         text
     }

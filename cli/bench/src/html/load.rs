@@ -38,7 +38,7 @@ fn add_stage_tables(page: &mut HtmlPage, report: &Report) {
     for role in ["node", "prover"] {
         let mut stages: Vec<(&str, Vec<String>)> = Vec::new();
         for (minute, times) in report.stages.iter().enumerate() {
-            for (stage, [cpu, wait]) in times.micros_per_transaction(role) {
+            for (stage, [cpu, wait]) in times.cpu_and_wait_micros_per_transaction(role) {
                 let row = stages.iter().position(|(name, _)| *name == stage).unwrap_or_else(|| {
                     stages.push((stage, vec![String::new(); report.stages.len()]));
                     stages.len() - 1

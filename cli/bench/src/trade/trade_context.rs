@@ -21,7 +21,7 @@ const ALLOCATION_VALIDITY_MS: u64 = 600_000;
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to keep resolving an unknown outcome. This exceeds a transaction's validity period, after which the outcome
 /// is definite.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(150);
+const OUTCOME_RESOLUTION_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Two parties that settle with each other, one settlement after another.
 #[derive(Debug)]
@@ -59,17 +59,17 @@ impl TradingPair {
 struct TradeRoles {
     proposer_index: usize,
     /// Whether each party pays back the asset that it received earlier.
-    are_assets_swapped: bool,
+    is_reverse_trade: bool,
 }
 
 impl TradeRoles {
     const fn from_index(trade_index: usize) -> Self {
-        Self { proposer_index: trade_index % 2, are_assets_swapped: trade_index % 4 >= 2 }
+        Self { proposer_index: trade_index % 2, is_reverse_trade: trade_index % 4 >= 2 }
     }
 
     /// The indexes of the assets that the proposer and the acceptor pay.
-    const fn paid_asset_indexes(self) -> (usize, usize) {
-        let offered_asset = if self.are_assets_swapped { 1 - self.proposer_index } else { self.proposer_index };
+    const fn offered_and_requested_asset_indexes(self) -> (usize, usize) {
+        let offered_asset = if self.is_reverse_trade { 1 - self.proposer_index } else { self.proposer_index };
         (offered_asset, 1 - offered_asset)
     }
 }
@@ -100,7 +100,7 @@ impl TradeContext {
         let roles = TradeRoles::from_index(pair.completed_trade_count);
         let [first, second] = &mut pair.sides;
         let (proposer, acceptor) = if roles.proposer_index == 0 { (first, second) } else { (second, first) };
-        let (offered_asset, requested_asset) = roles.paid_asset_indexes();
+        let (offered_asset, requested_asset) = roles.offered_and_requested_asset_indexes();
         let terms: Vec<Terms> = (0..self.settlements_per_transaction)
             .map(|_| self.build_terms(proposer, acceptor, offered_asset, requested_asset))
             .collect();
@@ -222,7 +222,7 @@ impl TradeContext {
                     outcome = self.submitter.submit(transaction.clone()).await;
                 }
                 Outcome::Unknown { token, problem } => {
-                    if started_at.elapsed() > RESOLVE_TIMEOUT {
+                    if started_at.elapsed() > OUTCOME_RESOLUTION_TIMEOUT {
                         self.unknown_outcome_count.fetch_add(1, Ordering::Relaxed);
                         return Err(TradeFault::RequestFailed(problem));
                     }

@@ -54,7 +54,7 @@ impl LocalCluster {
     /// emulating proxy listens on `port`, and the process listens on another port.
     fn listen_address(&mut self, port: u16, position: usize) -> Result<String, LocalClusterFault> {
         let advertised_address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let Some(relay) = &mut self.relay else { return Ok(advertised_address.to_string()) };
+        let Some(relay) = &mut self.wan_relay else { return Ok(advertised_address.to_string()) };
         let internal_address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.ports.reserve_any()?));
         relay.start_forwarding(advertised_address, internal_address, position).map_err(io_fault("starting a relay"))?;
         Ok(internal_address.to_string())

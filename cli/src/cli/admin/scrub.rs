@@ -47,9 +47,9 @@ enum ScrubResult {
 /// The progress of the requested scrub on one node.
 struct NodeScrub<'a> {
     member: &'a wire::Member,
-    requested_pass_number: u64,
+    requested_scrub_pass_number: u64,
     /// The node's count of corruption incidents before the scrub started.
-    initial_incident_count: u64,
+    initial_corruption_incident_count: u64,
     status: wire::IntegrityStatus,
     last_response_at: Instant,
     result: Option<ScrubResult>,
@@ -113,8 +113,8 @@ impl ScrubClient<'_> {
         let status = wire::IntegrityStatus::default();
         let mut scrub = NodeScrub {
             member,
-            requested_pass_number: 0,
-            initial_incident_count: 0,
+            requested_scrub_pass_number: 0,
+            initial_corruption_incident_count: 0,
             status,
             last_response_at: Instant::now(),
             result: None,
@@ -126,7 +126,7 @@ impl ScrubClient<'_> {
             }
             let send =
                 |mut admin: AdminConnection| async move { admin.scrub(wire::ScrubRequest { clear_warning }).await };
-            (scrub.requested_pass_number, scrub.initial_incident_count) =
+            (scrub.requested_scrub_pass_number, scrub.initial_corruption_incident_count) =
                 (request_node(self.access, self.address_of(member), send).await?.pass, before.incidents);
             Ok(clear_warning.then_some(ScrubResult::WarningCleared))
         };
@@ -169,8 +169,8 @@ impl NodeScrub<'_> {
         let status = &self.status;
         // Treat an increased count of corruption incidents as a finding too, because a repair interrupts the scrub and
         // may clear its findings before the next poll.
-        let has_new_finding = status.incidents > self.initial_incident_count || status.is_repairing;
-        let is_complete = status.last_pass >= self.requested_pass_number;
+        let has_new_finding = status.incidents > self.initial_corruption_incident_count || status.is_repairing;
+        let is_complete = status.last_pass >= self.requested_scrub_pass_number;
         if (has_new_finding || is_complete) && !status.findings.is_empty() {
             Some(ScrubResult::Corrupt(status.findings.clone()))
         } else if has_new_finding {

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for statuses that are relayed through another node. It exceeds the time that the node waits for the
 /// other members.
-const RELAY_TIMEOUT: Duration = Duration::from_secs(6);
+const RELAYED_STATUS_TIMEOUT: Duration = Duration::from_secs(6);
 const RATE_SAMPLES_MAX: usize = 40;
 const DISPLAYED_EVENTS_MAX: usize = 4;
 
@@ -99,7 +99,7 @@ impl ClusterView {
         let send =
             |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
         if let Some(address) = relay.filter(|_| self.members.iter().any(is_hidden))
-            && let Ok(Ok(relayed)) = timeout(RELAY_TIMEOUT, request_node(access, &address, send)).await
+            && let Ok(Ok(relayed)) = timeout(RELAYED_STATUS_TIMEOUT, request_node(access, &address, send)).await
         {
             statuses.extend(relayed.members.into_iter().filter_map(|it| it.status).map(|it| (it.node, it)));
         }

@@ -35,7 +35,7 @@ Examples:
 See docs/runbooks/archive.md.")]
 pub(in crate::cli) struct FindArguments {
     #[command(flatten)]
-    pub(super) place: RepositoryArguments,
+    pub(super) repository_arguments: RepositoryArguments,
     /// The transaction's id
     #[arg(required_unless_present = "reference", conflicts_with_all = ["reference", "of"])]
     id: Option<TransactionId>,
@@ -70,7 +70,7 @@ impl FindArguments {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
         self.receipt.iter().chain(&self.proof).try_for_each(|file| ensure_not_key_file(file))?;
         ensure!(self.proof.is_none() || self.proof != self.receipt, "--proof and --receipt need different files");
-        let archive = ArchiveReader::new(self.place.open().await?);
+        let archive = ArchiveReader::new(self.repository_arguments.open().await?);
         eprintln!("Searching the archive");
         let found = self.search(&archive).await?;
         let Some(last) = found.transactions.last() else {
@@ -146,9 +146,9 @@ impl FindArguments {
         archive: &ArchiveReader,
         last: &ArchivedTransaction,
     ) -> anyhow::Result<(SignedHead, Option<Client>)> {
-        let batch = last.head.batch;
+        let batch = last.head_after_batch.batch;
         if !self.offline {
-            let client = self.endpoints.client_builder()?.ledger(last.head.cluster).connect()?;
+            let client = self.endpoints.client_builder()?.ledger(last.head_after_batch.cluster).connect()?;
             match client.proof_coverage(Consistency::Linearizable).await {
                 Ok(coverage) => {
                     ensure!(
@@ -225,11 +225,11 @@ impl FindArguments {
 
     fn print(&self, transactions: &[ArchivedTransaction]) {
         let mut views = Vec::<Value>::new();
-        for ArchivedTransaction { head, outcome, .. } in transactions {
+        for ArchivedTransaction { head_after_batch: head, outcome, .. } in transactions {
             let (id, batch, time) = (outcome.transaction, head.batch, format_log_time(head));
             let rejection =
                 if let RecordedOutcome::Rejected(reason) = &outcome.outcome { Some(reason.to_string()) } else { None };
-            if !self.place.json {
+            if !self.repository_arguments.json {
                 let result = rejection
                     .as_ref()
                     .map_or("committed".to_owned(), |reason| format!("rejected ({})", visible_text(reason)));
@@ -244,7 +244,7 @@ impl FindArguments {
                 "rejection": rejection,
             }));
         }
-        if self.place.json {
+        if self.repository_arguments.json {
             let [receipt, proof] = [&self.receipt, &self.proof].map(|file| file.as_deref().map(Path::to_string_lossy));
             println!("{:#}", json!({ "transactions": views, "receipt": receipt, "proof": proof }));
         }

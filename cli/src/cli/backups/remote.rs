@@ -76,7 +76,7 @@ impl BackupNode for RemoteNode {
             let cluster = self.api.get_cluster(wire::GetClusterRequest {}).await?;
             let members = cluster.members.iter().filter(|member| !member.key.is_empty());
             let members = members.map(|member| (member.node, member.key.to_vec())).collect();
-            let identity = ClusterIdentity { incarnation: cluster.incarnation.to_vec(), members };
+            let identity = ClusterIdentity { incarnation: cluster.incarnation.to_vec(), member_ids_and_keys: members };
             Ok(NodeReport { head, identity, ledger_time_ms: cluster.log_time_ms })
         };
         let timed_out = |_elapsed| {

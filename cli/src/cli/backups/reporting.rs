@@ -36,7 +36,7 @@ impl BackupStatusReporter {
         let report = &wire::BackupReport {
             incarnation: metrics.incarnation.map(|bytes| bytes.to_vec().into()).unwrap_or_default(),
             complete_until_ms: duration_to_millis(metrics.last_log_backup_started_at),
-            batch: metrics.last_batch,
+            batch: metrics.last_restorable_batch,
             health: self.health.as_ref().map(|health| health_details(&health.report(), self.access.tls.as_ref())),
             age_ms: 0,
             repository: Some(contents).filter(|contents| !contents.key_check.is_empty()),

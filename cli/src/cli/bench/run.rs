@@ -107,7 +107,7 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
             let client = cluster.client()?;
             let attestation_watcher = tokio::spawn(arrivals.clone().record_arrivals(client.clone()));
             let mut gateways = cluster.access();
-            if topology.is_emulated() {
+            if topology.emulates_latency_or_bandwidth() {
                 // Connect the clients only to the first node, which is at the same emulated network site as the
                 // clients.
                 gateways.addresses.truncate(1);

@@ -162,7 +162,7 @@ async fn wait_until_idle(desk: &DeskClient, progress_label: &'static str) -> any
         sleep(POLL_PAUSE).await;
         let latest = desk.get("day").await?;
         if latest != totals || count_instructions_in_state(&latest, "settling") > 0 {
-            bar.set_length(instruction_counts_per_state(&latest).map(|(_, instructions, _)| instructions).sum());
+            bar.set_length(total_and_matched_counts_per_state(&latest).map(|(_, instructions, _)| instructions).sum());
             bar.set_position(count_instructions_in_state(&latest, "settled"));
             (totals, changed_at) = (latest, Instant::now());
         }
@@ -173,7 +173,7 @@ async fn wait_until_idle(desk: &DeskClient, progress_label: &'static str) -> any
 
 /// Iterates over the desk's daily totals, yielding `(state, instruction count, matched instruction count)` for each
 /// instruction state.
-fn instruction_counts_per_state(totals: &Value) -> impl Iterator<Item = (&str, u64, u64)> {
+fn total_and_matched_counts_per_state(totals: &Value) -> impl Iterator<Item = (&str, u64, u64)> {
     totals["states"].as_array().into_iter().flatten().map(|sum| {
         let number = |field: &str| sum[field].as_u64().unwrap_or_default();
         (sum["state"].as_str().unwrap_or_default(), number("instructions"), number("matched"))
@@ -181,7 +181,7 @@ fn instruction_counts_per_state(totals: &Value) -> impl Iterator<Item = (&str, u
 }
 
 fn count_instructions_in_state(totals: &Value, state_name: &str) -> u64 {
-    instruction_counts_per_state(totals)
+    total_and_matched_counts_per_state(totals)
         .filter(|(state, ..)| *state == state_name)
         .map(|(_, instructions, _)| instructions)
         .sum()
@@ -189,10 +189,10 @@ fn count_instructions_in_state(totals: &Value, state_name: &str) -> u64 {
 
 fn print_day_report(report: &DayReport) {
     let DayReport { trades, morning, evening, .. } = report;
-    let matched = instruction_counts_per_state(evening).map(|(.., matched)| matched).sum::<u64>() / 2;
+    let matched = total_and_matched_counts_per_state(evening).map(|(.., matched)| matched).sum::<u64>() / 2;
     println!("\n{trades} trades among {} firms, of which {matched} have matched\n", FIRMS.len());
     println!("{:<22}{:>12}{:>12}", "instructions", "before noon", "evening");
-    for (state, instructions, _) in instruction_counts_per_state(evening)
+    for (state, instructions, _) in total_and_matched_counts_per_state(evening)
         .filter(|(state, it, _)| it + count_instructions_in_state(morning, state) > 0)
     {
         println!(

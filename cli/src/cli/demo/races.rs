@@ -17,14 +17,14 @@ pub(super) struct DoubleSpendRaces {
     committed_transactions: Vec<TransactionId>,
     supply: Vec<(AssetType, Quantity)>,
     /// The batch that contains the winning payment of the first double-spend race.
-    first_batch: Option<u64>,
+    first_race_batch: Option<u64>,
 }
 
 impl DoubleSpendRaces {
     /// Prints the number of double-spend attempts, and adds their committed transactions and issued supply to `summary`
     /// for the final audit.
     pub(super) fn add_to_summary(self, summary: &mut ::bench::trade::TradingSummary) {
-        if let Some(batch) = self.first_batch {
+        if let Some(batch) = self.first_race_batch {
             eprintln!(
                 "Attempted {} double spends, and exactly one spend won each race. The first is in batch {batch}",
                 self.supply.len()
@@ -41,7 +41,7 @@ pub(super) async fn run(client: &Client, stop: &AtomicBool) -> anyhow::Result<Do
     let [payer, receivers @ ..] = [1, 2, 3].map(|seed| Key::from_seed([seed; 32]));
     let (asset, one_unit) = (AssetType { issuer: payer.party(), symbol: "COIN".parse()? }, Quantity::new(1));
     let submitter = Submitter::start(client, SubmitterOptions::default());
-    let mut races = DoubleSpendRaces { committed_transactions: Vec::new(), supply: Vec::new(), first_batch: None };
+    let mut races = DoubleSpendRaces { committed_transactions: Vec::new(), supply: Vec::new(), first_race_batch: None };
     while !stop.load(Ordering::Relaxed) {
         let prepared = client.begin().await?.issue(asset, payer.party(), one_unit).prepare()?;
         let (coin, issuance) = (prepared.outputs(), prepared.sign(&payer)?.finish()?);
@@ -64,7 +64,7 @@ pub(super) async fn run(client: &Client, stop: &AtomicBool) -> anyhow::Result<Do
             ] if *winner == record.transaction => {
                 races.committed_transactions.extend([issuance.id(), *winner]);
                 races.supply.push((asset, one_unit));
-                races.first_batch.get_or_insert(*batch);
+                races.first_race_batch.get_or_insert(*batch);
             }
             _ => bail!("two spends of one output did not have exactly one winner: {outcomes:?}"),
         }

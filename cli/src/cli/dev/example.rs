@@ -30,7 +30,7 @@ pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
     if !cluster.desk_directory().exists() {
         for (name, _) in PARTY_NAMES_AND_ASSET_SYMBOLS {
             rename_stale_party_file(&keys.0.join(format!("{name}.party")))?;
-            match keys.create(name) {
+            match keys.create_key(name) {
                 Ok(_) | Err(DeskFault::InUse(_)) => {}
                 Err(fault) => return Err(fault).context("cannot create the example parties"),
             }

@@ -103,7 +103,7 @@ impl Check {
     pub(super) fn run(self, inputs: &CheckInputs<'_>) -> CheckResult {
         let mut outcome = match self {
             Self::Tls => check_tls(inputs.cluster_state),
-            Self::StolenKey => check_stolen_key(inputs.cluster_state),
+            Self::StolenKey => check_stolen_key_tolerance(inputs.cluster_state),
             Self::Certificates => check_certificates(inputs),
             Self::Backup => backups::check_backup(inputs),
             Self::Attestation => provers::check_attestation(inputs.cluster_state),
@@ -169,7 +169,7 @@ fn check_tls(state: &ClusterState) -> CheckResult {
     outcome
 }
 
-fn check_stolen_key(state: &ClusterState) -> CheckResult {
+fn check_stolen_key_tolerance(state: &ClusterState) -> CheckResult {
     let settings = &state.governance.settings;
     let (governors, needed) = (&settings.governors, settings.stolen_keys_needed());
     let keys = if needed == 1 { "1 stolen key".to_owned() } else { format!("{needed} stolen keys") };
@@ -203,7 +203,8 @@ fn check_certificates(inputs: &CheckInputs<'_>) -> CheckResult {
         "repeat `seriatim init DIRECTORY` and deploy the result, or see docs/operating/security.md";
     let state = inputs.cluster_state;
     let nodes = state.statuses().map(|it| (format!("running node {}", it.node), it.health_details.as_ref()));
-    let backups = backups::backup_report(state).map(|it| ("the running backup process".to_owned(), it.health.as_ref()));
+    let backups = backups::most_relevant_backup_report(state)
+        .map(|it| ("the running backup process".to_owned(), it.health.as_ref()));
     let provers =
         provers::prover_reports(state).filter_map(|(name, it)| Some((format!("running {name}"), it?.health.as_ref())));
     let process_expiries = nodes

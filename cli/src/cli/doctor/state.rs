@@ -73,7 +73,7 @@ impl ClusterState {
     }
 
     /// Whether the nodes still have every batch, and pruning is disabled.
-    pub(super) fn retains_everything(&self) -> bool {
+    pub(super) fn retains_all_history(&self) -> bool {
         self.governance.settings.keep_history_ms.is_none() && self.pruned_batches().is_empty()
     }
 

@@ -265,7 +265,7 @@ impl Deployment {
 
     /// Returns the backup repository's location for the backup process, with a volume name resolved to its mount path.
     pub(super) fn backup_location(&self) -> Option<String> {
-        self.backups.as_deref().map(mounted_location)
+        self.backups.as_deref().map(resolve_backup_location)
     }
 
     /// The repository's location, if it is in object storage.
@@ -276,7 +276,7 @@ impl Deployment {
     /// Returns the previous backup repository's location for the backup process, with a volume name resolved to its
     /// mount path.
     pub(super) fn previous_backup_location(&self) -> Option<String> {
-        self.continue_from.as_deref().map(mounted_location)
+        self.continue_from.as_deref().map(resolve_backup_location)
     }
 
     /// Whether the backup repository is also the ledger's archive. If so, nodes prune a batch only after it is
@@ -323,7 +323,7 @@ impl Deployment {
 
     /// Lists the safeguards, such as TLS or backups, that the operator has disabled. Each entry is the related
     /// `seriatim doctor` check and a description of the risk.
-    fn declined_protections(&self) -> Vec<(Check, &'static str)> {
+    fn disabled_safeguards(&self) -> Vec<(Check, &'static str)> {
         let one_key_suffices = self.governors.is_empty() || self.certificates_required < 2;
         let log_expires =
             matches!(self.keep_log.as_deref().map(parse_log_retention), Some(Ok(LogRetention::Period(_))));
@@ -352,7 +352,7 @@ impl Deployment {
     /// Returns the `seriatim doctor` checks that are allowed to fail, because the operator listed them in `accept` or
     /// disabled the related safeguard.
     pub(in crate::cli) fn accepted_checks(&self) -> impl Iterator<Item = Check> {
-        self.declined_protections().into_iter().map(|(check, _)| check).chain(self.accept.clone())
+        self.disabled_safeguards().into_iter().map(|(check, _)| check).chain(self.accept.clone())
     }
 
     pub(super) fn warnings(&self) -> Vec<&'static str> {
@@ -370,7 +370,7 @@ impl Deployment {
             ),
         ];
         let risks = risks.into_iter().filter_map(|(applies, reason)| applies.then_some(reason));
-        self.declined_protections().into_iter().map(|(_, reason)| reason).chain(risks).collect()
+        self.disabled_safeguards().into_iter().map(|(_, reason)| reason).chain(risks).collect()
     }
 
     pub(super) fn summary_rows(&self) -> Vec<(&'static str, String)> {
@@ -400,7 +400,7 @@ impl Deployment {
     }
 }
 
-fn mounted_location(location: &str) -> String {
+fn resolve_backup_location(location: &str) -> String {
     location
         .strip_prefix(BACKUP_VOLUME_KEYWORD)
         .map_or(location.to_owned(), |rest| format!("/var/lib/seriatim/repository{rest}"))
@@ -519,12 +519,12 @@ impl DeploymentDirectory {
     }
 
     /// Lists the key files that belong in offline storage but are still in the directory.
-    pub(super) fn offline_files(&self) -> Vec<PathBuf> {
+    pub(super) fn key_files_to_move_offline(&self) -> Vec<PathBuf> {
         let files = [format!("{CA_DIRECTORY}/ca.key"), OFFLINE_BACKUP_KEY_FILE.to_owned()];
         files.iter().map(|file| self.path(file)).filter(|path| path.exists()).collect()
     }
 
-    pub(in crate::cli) fn offline_reminder(&self) -> Option<String> {
+    pub(in crate::cli) fn offline_keys_reminder(&self) -> Option<String> {
         let reason = |path: &PathBuf| match path.ends_with(OFFLINE_BACKUP_KEY_FILE) {
             true => "\n  backup.key: without it, no backup can be restored",
             false => "\n  authority/ca.key: it can issue a certificate for any role, and is needed only to renew them",
@@ -532,7 +532,7 @@ impl DeploymentDirectory {
         let copies = self.path(super::offline::OFFLINE_COPIES_DIRECTORY).exists();
         let copies = copies
             .then_some("\n  deployment/: the keys and settings from which `init --rebuild` recovers a lost directory");
-        let reasons: String = self.offline_files().iter().map(reason).chain(copies).collect();
+        let reasons: String = self.key_files_to_move_offline().iter().map(reason).chain(copies).collect();
         (!reasons.is_empty()).then(|| format!("Move {} to offline storage:{reasons}", self.path("offline").display()))
     }
 }

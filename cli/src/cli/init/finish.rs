@@ -43,7 +43,7 @@ pub(super) async fn run(
         setup.check_governors(&state)?;
         AppointmentStatus::InEffect
     } else {
-        setup.raise_protocol(&state).await?;
+        setup.activate_newest_protocol(&state).await?;
         setup.configure(&state.governance.settings).await?;
         setup.require_certificates_and_appoint_governors().await?
     };
@@ -163,7 +163,7 @@ impl ClusterSetup<'_> {
 
     /// Activates the newest protocol version on a new cluster. A new cluster normally does this automatically, but not
     /// if it took too long to form.
-    async fn raise_protocol(&self, state: &ClusterState) -> anyhow::Result<()> {
+    async fn activate_newest_protocol(&self, state: &ClusterState) -> anyhow::Result<()> {
         // On an existing cluster, raising the version is an upgrade step that the operator must decide to take.
         if self.directory.deployment.is_formed || state.available_protocol_upgrade().is_none() {
             return Ok(());

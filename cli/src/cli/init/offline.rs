@@ -20,7 +20,7 @@ pub(super) const OFFLINE_COPIES_DIRECTORY: &str = "offline/deployment";
 /// even after `offline/` has been moved elsewhere.
 const DIGEST_FILE: &str = "secrets/offline.digest";
 /// The file that records the public key of the current backup key, so that a replaced key is detected.
-const BACKUP_KEY_RECORD_FILE: &str = "secrets/backup-key.public";
+const BACKUP_PUBLIC_KEY_FILE: &str = "secrets/backup-key.public";
 
 /// The public key of a key file; `None` if there is no such file.
 fn read_public_key(directory: &DeploymentDirectory, file: &str) -> anyhow::Result<Option<String>> {
@@ -30,7 +30,7 @@ fn read_public_key(directory: &DeploymentDirectory, file: &str) -> anyhow::Resul
 
 /// Records that the current backup key encrypts the repository.
 pub(super) fn record_backup_key(directory: &DeploymentDirectory) -> anyhow::Result<()> {
-    directory.write(BACKUP_KEY_RECORD_FILE, &read_public_key(directory, BACKUP_KEY_FILE)?.unwrap_or_default())
+    directory.write(BACKUP_PUBLIC_KEY_FILE, &read_public_key(directory, BACKUP_KEY_FILE)?.unwrap_or_default())
 }
 
 /// Validates a replacement of the backup key, which requires a new repository and access to the key's offline copy.
@@ -43,7 +43,7 @@ pub(super) fn check_backup_key(
         (read_public_key(directory, BACKUP_KEY_FILE)?, read_public_key(directory, OFFLINE_BACKUP_KEY_FILE)?);
     let has_new_repository =
         previous.is_some_and(|it| it.backups.is_none() || it.backups != directory.deployment.backups);
-    let recorded_key = previous.and(directory.read(BACKUP_KEY_RECORD_FILE).ok());
+    let recorded_key = previous.and(directory.read(BACKUP_PUBLIC_KEY_FILE).ok());
     if offline.is_some() && offline != current && offline != recorded_key {
         check_offline_directory_matches_deployment(directory)?;
     }
@@ -114,7 +114,7 @@ pub(super) fn update_offline_directory(
         }));
     };
     let mut warning = None;
-    if offline_key != directory.read(BACKUP_KEY_RECORD_FILE)? {
+    if offline_key != directory.read(BACKUP_PUBLIC_KEY_FILE)? {
         copy_to_offline(directory, BACKUP_KEY_FILE, OFFLINE_BACKUP_KEY_FILE)?;
         warning = Some(format!(
             "{OFFLINE_BACKUP_KEY_FILE} was not the current backup key, and has been replaced. Replace all of your copies of \
@@ -195,7 +195,7 @@ fn hash_keys_and_backup_settings(directory: &DeploymentDirectory, files: &[Strin
     let Deployment { backups, keep_log, .. } = &directory.deployment;
     let mut parts = [backups, keep_log].map(|part| part.clone().unwrap_or_default()).to_vec();
     for file in
-        files.iter().map(String::as_str).filter(|file| file.starts_with("secrets/")).chain([BACKUP_KEY_RECORD_FILE])
+        files.iter().map(String::as_str).filter(|file| file.starts_with("secrets/")).chain([BACKUP_PUBLIC_KEY_FILE])
     {
         parts.push(directory.read(file)?);
     }

@@ -42,12 +42,12 @@ pub(super) fn write_host_files(directory: &DeploymentDirectory, storage: &Deploy
         }
         directory.write(&host.host_file_path("units"), &units)?;
     }
-    retire_former_hosts(directory)
+    delete_unit_lists_of_former_hosts(directory)
 }
 
 /// Deletes the list of systemd units for each host that has left the deployment, so that `deploy/package/install` skips
 /// the host.
-fn retire_former_hosts(directory: &DeploymentDirectory) -> anyhow::Result<()> {
+fn delete_unit_lists_of_former_hosts(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     for entry in fs::read_dir(directory.path("hosts"))? {
         let entry = entry?;
         let units = entry.path().join("units");

@@ -73,7 +73,7 @@ const PACKAGE_OPTIONS: &str = "--platform package --hosts a,b,c --governors A,B,
 fn repeating_init_changes_no_file_even_without_the_offline_directory() {
     for line in [COMPOSE_OPTIONS, HELM_OPTIONS, PACKAGE_OPTIONS] {
         let operator = TestOperator::new();
-        assert_eq!(operator.init(line).directory.offline_files().len(), 2);
+        assert_eq!(operator.init(line).directory.key_files_to_move_offline().len(), 2);
         let authority = operator.read("offline/authority/ca.key");
         fs::remove_dir_all(operator.path("offline")).unwrap();
         let files = operator.files();

@@ -16,26 +16,26 @@ impl ProverMetrics {
     /// contain transaction data.
     pub(super) fn check_health(&self, report: &mut HealthReport) {
         let stuck = "the prover is stuck: see its log for the cause";
-        report.add_not_ready("prover_stuck", self.0.stuck_reason.is_some().then(|| stuck.to_owned()));
+        report.add_not_ready_condition("prover_stuck", self.0.stuck_reason.is_some().then(|| stuck.to_owned()));
         let unknown_key_message = "the prover's key or its --succeeds key is unknown to the ledger, or no node responds. Register \
              the key shown in the prover's log with `seriatim admin add-prover`";
-        report.add_not_ready(
+        report.add_not_ready_condition(
             "prover_not_configured",
             (!self.0.is_key_configured).then(|| unknown_key_message.to_owned()),
         );
         let cut_off = "cannot reach a node that has a quorum. Check --nodes and `seriatim admin status`";
-        report.add_not_ready("ledger_unreachable", self.0.is_cluster_unreachable.then(|| cut_off.to_owned()));
+        report.add_not_ready_condition("ledger_unreachable", self.0.is_cluster_unreachable.then(|| cut_off.to_owned()));
         let unproved_batch_message = |verdict: &str, batch: u64| {
             format!(
                 "this prover's key reported batch {batch} as {verdict}, so it no longer advances the ledger's attested \
                  batch. Follow docs/runbooks/proof-alarms.md"
             )
         };
-        report.add_warning(
+        report.add_warning_condition(
             "proof_refuted",
             self.0.first_refuted_batch.map(|batch| unproved_batch_message("REFUTED", batch)),
         );
-        report.add_warning(
+        report.add_warning_condition(
             "proof_inconclusive",
             self.0.first_inconclusive_batch.map(|batch| unproved_batch_message("INCONCLUSIVE", batch)),
         );
@@ -75,7 +75,7 @@ impl ProverMetrics {
         writer.gauge("proof_attested_batch", "Last batch attested", self.0.last_attested_batch)?;
         let lag = self.0.newest_batch.saturating_sub(self.0.last_attested_batch);
         writer.gauge("proof_lag_batches", "Batches not yet attested", lag)?;
-        let lags = self.0.lag_percentiles_ms.map(|lag_ms| Duration::from_secs_f64(lag_ms / 1_000.0));
+        let lags = self.0.attestation_lag_p50_p99_max_ms.map(|lag_ms| Duration::from_secs_f64(lag_ms / 1_000.0));
         let lags = labelled_samples("quantile", &["0.5", "0.99", "1"], &lags);
         let help = "Time from a batch's log time to its attestation, over the last 4,096 batches";
         writer.seconds_gauges("proof_lag", help, &lags)?;

@@ -51,7 +51,7 @@ impl ProverStatusReporter {
         };
         tokio::select! {
             biased;
-            never = self.probe_loop(&recovery), if self.archive.is_some() || !self.peers.is_empty() => never,
+            never = self.recovery_source_probe_loop(&recovery), if self.archive.is_some() || !self.peers.is_empty() => never,
             never = report_loop => never,
         }
     }
@@ -69,7 +69,7 @@ impl ProverStatusReporter {
         join_all(reports).await;
     }
 
-    async fn probe_loop(&self, recovery: &watch::Sender<wire::ProverReport>) -> Infallible {
+    async fn recovery_source_probe_loop(&self, recovery: &watch::Sender<wire::ProverReport>) -> Infallible {
         recovery.send_modify(|it| it.recovery_problems.push("its peers and archive have not responded yet".to_owned()));
         let mut pause = RECOVERY_PROBE_DELAY_BOUNDS.0;
         loop {

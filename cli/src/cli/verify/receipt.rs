@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::expectation::ExpectationArguments;
 use super::read_file_or_stdin;
 use super::trust::{TrustArguments, TrustContext};
-use super::verdict::{FileReport, invalid_file_error};
+use super::verdict::{VerificationReport, invalid_file_error};
 
 /// Verify a receipt and print what it proves
 ///
@@ -66,7 +66,7 @@ fn verify_and_report(arguments: &ReceiptArguments, view: &mut Value) -> anyhow::
     add_receipt_fields(view, file.receipt(), &mut trusted);
     let verified_file =
         file.verify(&mut trusted, &book).map_err(|fault| invalid_file_error("receipt", &fault, &trusted))?;
-    let report = FileReport::new(&verified_file, &arguments.expected, &book, &expectation)?;
+    let report = VerificationReport::new(&verified_file, &arguments.expected, &book, &expectation)?;
     (view["valid"], view["fault"]) = (true.into(), Value::Null);
     view["events"] = report.events_json(&verified_file.transactions[0]);
     Ok(report.finish(&mut trusted, arguments.json.then(|| view.take())))
@@ -76,7 +76,7 @@ fn verify_and_report(arguments: &ReceiptArguments, view: &mut Value) -> anyhow::
 fn add_receipt_fields(view: &mut Value, receipt: &Receipt, trusted: &mut TrustContext) {
     view["record"] = json::record(&receipt.record);
     view["head"] = json::head(&receipt.head.head);
-    if let Ok(nodes) = trusted.nodes(&receipt.head) {
+    if let Ok(nodes) = trusted.trusted_nodes_for(&receipt.head) {
         view["signatures"] = receipt.head.signers_among(&nodes.keys).into();
         view["trusted"] = nodes.keys.len().into();
         view["required"] = nodes.required.into();

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::expectation::ExpectationArguments;
 use super::read_file_or_stdin;
 use super::trust::TrustArguments;
-use super::verdict::{FileReport, invalid_file_error};
+use super::verdict::{VerificationReport, invalid_file_error};
 
 /// Verify a settlement proof and print whether the settlement took place
 ///
@@ -61,13 +61,13 @@ fn verify_and_report(arguments: &SettlementProofArguments) -> anyhow::Result<any
     let expectation = arguments.expected.expectation(&book)?;
     let verified_proof = verify_proof(&read_file_or_stdin(&arguments.file)?, &mut trusted);
     let verified_proof = verified_proof.map_err(|fault| invalid_file_error("proof", &fault, &trusted))?;
-    let report = FileReport::new(&verified_proof, &arguments.expected, &book, &expectation)?;
+    let report = VerificationReport::new(&verified_proof, &arguments.expected, &book, &expectation)?;
     let transactions = verified_proof.transactions.iter().map(|transaction| transaction_json(transaction, &report));
     let view = arguments.json.then(|| json!({ "valid": true, "transactions": transactions.collect::<Value>() }));
     Ok(report.finish(&mut trusted, view))
 }
 
-fn transaction_json(transaction: &VerifiedTransaction, report: &FileReport<'_>) -> Value {
+fn transaction_json(transaction: &VerifiedTransaction, report: &VerificationReport<'_>) -> Value {
     json!({
         "record": json::record(&transaction.receipt.record),
         "head": json::head(&transaction.receipt.head.head),

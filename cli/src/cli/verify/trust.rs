@@ -72,8 +72,8 @@ pub(super) struct TrustContext {
     source: TrustSource,
     /// The number of node signatures required on the command line. It can raise the trust source's threshold, but
     /// cannot lower it.
-    nodes_required: usize,
-    provers_required: usize,
+    required_node_signature_count: usize,
+    required_prover_count: usize,
     assumptions: TrustAssumptions,
 }
 
@@ -120,7 +120,12 @@ impl TrustArguments {
             }
         };
         let (nodes_required, provers_required) = (require.unwrap_or(0), self.require_provers.unwrap_or(0));
-        Ok(TrustContext { source, nodes_required, provers_required, assumptions })
+        Ok(TrustContext {
+            source,
+            required_node_signature_count: nodes_required,
+            required_prover_count: provers_required,
+            assumptions,
+        })
     }
 }
 
@@ -174,14 +179,14 @@ impl TrustContext {
                 last_batch: None,
             },
         };
-        options.nodes.required = options.nodes.required.max(self.nodes_required);
-        options.required = options.required.max(self.provers_required);
+        options.nodes.required = options.nodes.required.max(self.required_node_signature_count);
+        options.required = options.required.max(self.required_prover_count);
         Ok(options)
     }
 
     /// Records the assumption that these nodes did not collude to sign a false head.
     pub(super) fn assume_honest_nodes(&mut self, nodes: &TrustedNodes) {
-        self.assumptions.nodes(nodes);
+        self.assumptions.assume_honest_nodes(nodes);
     }
 
     /// Records the assumption that the ledger has not forked or been rolled back, which cannot be checked without a
@@ -192,7 +197,7 @@ impl TrustContext {
     }
 
     /// Returns the nodes that are trusted to sign this head. The caller checks that enough of them have signed.
-    pub(super) fn nodes(&mut self, signed: &SignedHead) -> anyhow::Result<TrustedNodes> {
+    pub(super) fn trusted_nodes_for(&mut self, signed: &SignedHead) -> anyhow::Result<TrustedNodes> {
         let mut nodes = match &self.source {
             TrustSource::Flags { nodes, .. } => nodes.clone(),
             TrustSource::File(file) => {
@@ -213,8 +218,8 @@ impl TrustContext {
                 nodes
             }
         };
-        nodes.required = nodes.required.max(self.nodes_required);
-        self.assumptions.nodes(&nodes);
+        nodes.required = nodes.required.max(self.required_node_signature_count);
+        self.assumptions.assume_honest_nodes(&nodes);
         Ok(nodes)
     }
 
@@ -222,7 +227,7 @@ impl TrustContext {
     pub(super) fn trust_file_nodes(&self) -> Option<TrustedNodes> {
         let TrustSource::File(file) = &self.source else { return None };
         let nodes = client::verdict::KeySource::present_nodes(&**file)?;
-        Some(TrustedNodes { required: nodes.required.max(self.nodes_required), ..nodes })
+        Some(TrustedNodes { required: nodes.required.max(self.required_node_signature_count), ..nodes })
     }
 
     /// Returns the provers that are trusted for `attestations`, which accompany `head`.
@@ -231,7 +236,7 @@ impl TrustContext {
             TrustSource::Flags { provers, .. } => provers.clone(),
             TrustSource::File(file) => file.trust().provers_for(head, attestations),
         };
-        provers.required = provers.required.max(self.provers_required);
+        provers.required = provers.required.max(self.required_prover_count);
         if let Some(current) = self.file().map(|file| file.trust().keys().provers.clone()) {
             if provers.required < usize::from(current.required) {
                 self.assumptions.add(format!(
@@ -317,7 +322,7 @@ impl TrustAssumptions {
         ));
     }
 
-    fn nodes(&mut self, nodes: &TrustedNodes) {
+    fn assume_honest_nodes(&mut self, nodes: &TrustedNodes) {
         self.add(match (nodes.required, nodes.keys.len()) {
             (1, 1) => "that the only node does not sign a false history".to_owned(),
             (1, node_count) => format!("that none of the {node_count} nodes signs a false history"),

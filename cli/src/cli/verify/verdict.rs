@@ -22,7 +22,7 @@ use crate::cli::naming::NameFormatter;
 
 impl KeySource for TrustContext {
     fn nodes_for(&mut self, head: &SignedHead) -> Result<TrustedNodes, String> {
-        self.nodes(head).map_err(|fault| format!("{fault:#}"))
+        self.trusted_nodes_for(head).map_err(|fault| format!("{fault:#}"))
     }
 
     fn provers_for(&mut self, head: &Head, attestations: &[&Attestation]) -> (Vec<Party>, usize) {
@@ -59,7 +59,7 @@ pub(super) fn invalid_file_error(file_kind: &str, fault: &InvalidFile, trusted: 
 }
 
 /// A report of what a valid receipt or proof establishes, and whether that matches the user's `--expect` options.
-pub(super) struct FileReport<'a> {
+pub(super) struct VerificationReport<'a> {
     file: &'a VerifiedFile,
     arguments: &'a ExpectationArguments,
     address_book: &'a AddressBook,
@@ -69,7 +69,7 @@ pub(super) struct FileReport<'a> {
     unmet_expectation: Option<UnmetExpectation>,
 }
 
-impl<'a> FileReport<'a> {
+impl<'a> VerificationReport<'a> {
     /// Builds the report. Fails if the expected reference is missing from the file, or the file has claims that
     /// `--strict` rejects.
     pub(super) fn new(

@@ -32,7 +32,7 @@ pub(super) async fn read(client: &Client, party: Party) -> anyhow::Result<(u64, 
     let newest_batch = client.position(Consistency::Linearizable).await?.batch;
     let mut first_batch = 1;
     let changes = loop {
-        match fetch_changes(client, party, first_batch, newest_batch).await {
+        match fetch_history_entries(client, party, first_batch, newest_batch).await {
             // If the requested batches were pruned, restart from the earliest retained batch. This can happen
             // repeatedly, because pruning continues during the read.
             Err(Problem { kind: ProblemKind::PositionUnavailable, earliest_batch: Some(earliest), .. })
@@ -48,7 +48,7 @@ pub(super) async fn read(client: &Client, party: Party) -> anyhow::Result<(u64, 
     Ok((first_batch, changes.collect::<Vec<_>>().await.into_iter().collect::<anyhow::Result<_>>()?))
 }
 
-async fn fetch_changes(
+async fn fetch_history_entries(
     client: &Client,
     party: Party,
     first_batch: u64,
@@ -65,14 +65,14 @@ async fn fetch_changes(
         let stream_closed = || Err(Problem::new(ProblemKind::OutcomeUnknown, "the node closed the stream"));
         let update = updates.next().await.unwrap_or_else(stream_closed)?;
         reached_batch = update.head.batch;
-        changes.extend(changes_in_batch(party, &update));
+        changes.extend(history_entries_in_batch(party, &update));
     }
     Ok(changes)
 }
 
 /// Returns the changes to a party's holdings in one batch, in log order. Quantities that are locked to a proposal still
 /// count as held.
-fn changes_in_batch(party: Party, update: &Update) -> Vec<HistoryEntry> {
+fn history_entries_in_batch(party: Party, update: &Update) -> Vec<HistoryEntry> {
     let mut by_sequence: BTreeMap<Sequence, BTreeMap<AssetType, i128>> = BTreeMap::new();
     let mut count = |sequence: Sequence, output: &LiveOutput, sign: i128| {
         if let (true, Some((asset, quantity))) = (output.contract.holder() == party, output.contract.value()) {

@@ -23,10 +23,10 @@ const WAITING_NOTICE_DELAY: Duration = Duration::from_secs(5);
 /// Tracks how far a command has progressed in submitting its transaction, so that a signal handler can report it.
 /// Clones share the state.
 #[derive(Debug, Clone, Default)]
-pub(super) struct WriteProgress(Arc<Mutex<WriteStage>>);
+pub(super) struct SubmissionProgress(Arc<Mutex<SubmissionStage>>);
 
 #[derive(Debug, Default)]
-enum WriteStage {
+enum SubmissionStage {
     #[default]
     Preparing,
     Submitted(Unresolved),
@@ -35,7 +35,7 @@ enum WriteStage {
     Finished,
 }
 
-impl WriteProgress {
+impl SubmissionProgress {
     /// Installs the signal handlers. The handlers run concurrently with the command, which may be blocked on a prompt
     /// or a file.
     pub(super) fn report_on_signal(&self, as_json: bool) -> io::Result<()> {
@@ -54,13 +54,13 @@ impl WriteProgress {
 
     /// Records that a transaction is being submitted. Must be called before the transaction is sent.
     pub(super) fn mark_submitted(&self, token: &Unresolved) {
-        *self.stage() = WriteStage::Submitted(token.clone());
+        *self.stage() = SubmissionStage::Submitted(token.clone());
         self.schedule_waiting_notice();
     }
 
     /// Records that a policy change is being submitted. Must be called before the change is sent.
     pub(super) fn mark_changing_policy(&self) {
-        *self.stage() = WriteStage::ChangingPolicy;
+        *self.stage() = SubmissionStage::ChangingPolicy;
         self.schedule_waiting_notice();
     }
 
@@ -68,7 +68,7 @@ impl WriteProgress {
         let progress = self.clone();
         drop(tokio::spawn(async move {
             tokio::time::sleep(WAITING_NOTICE_DELAY).await;
-            if progress.0.try_lock().is_some_and(|stage| !matches!(*stage, WriteStage::Finished)) {
+            if progress.0.try_lock().is_some_and(|stage| !matches!(*stage, SubmissionStage::Finished)) {
                 eprintln!(
                     "waiting: the cluster may have no leader, or be held after a restore (see `seriatim status`)"
                 );
@@ -78,10 +78,10 @@ impl WriteProgress {
 
     /// Marks the write as finished. Must be called before the result is printed.
     pub(super) fn finish(&self) {
-        *self.stage() = WriteStage::Finished;
+        *self.stage() = SubmissionStage::Finished;
     }
 
-    fn stage(&self) -> MutexGuard<'_, WriteStage> {
+    fn stage(&self) -> MutexGuard<'_, SubmissionStage> {
         self.0.lock()
     }
 
@@ -90,16 +90,16 @@ impl WriteProgress {
         // printed.
         let stage = self.stage();
         let (report, text) = match &*stage {
-            WriteStage::Finished => return,
-            WriteStage::Preparing => {
+            SubmissionStage::Finished => return,
+            SubmissionStage::Preparing => {
                 let text = "the command was interrupted before it submitted its transaction";
                 (json!({ "outcome": "failed", "detail": { "message": text, "effect": "none" } }), text.to_owned())
             }
-            WriteStage::ChangingPolicy => {
+            SubmissionStage::ChangingPolicy => {
                 let text = format!("the command was interrupted: {UnknownChangeOutcome}");
                 (json!({ "outcome": "unknown", "detail": { "message": text, "effect": "unknown" } }), text)
             }
-            WriteStage::Submitted(token) => {
+            SubmissionStage::Submitted(token) => {
                 let problem = Problem::new(ProblemKind::OutcomeUnknown, "the command was interrupted");
                 let (detail, transaction) = (unknown_outcome_detail(token, &problem), token.transaction().to_string());
                 (

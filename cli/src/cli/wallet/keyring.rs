@@ -167,7 +167,7 @@ pub(super) struct Keyring {
     /// The keys that could be opened. A key may appear more than once.
     pub(super) available_keys: Vec<AvailableKey>,
     /// The reasons why other keys could not be opened, formatted to be appended to an error message.
-    pub(super) unavailable_reasons: String,
+    pub(super) unavailable_key_reasons: String,
     /// The policy change that an earlier command started but did not finish, according to the party file. `None` if
     /// there is no such change, or if the ledger has since been restored from a backup.
     pub(super) unfinished_change: Option<PolicyChange>,
@@ -216,7 +216,7 @@ impl Keyring {
             files,
             policy_status: status,
             available_keys,
-            unavailable_reasons,
+            unavailable_key_reasons: unavailable_reasons,
             unfinished_change,
         };
         if is_behind {
@@ -273,7 +273,7 @@ impl Keyring {
 
     /// Fails unless a key can sign read credentials.
     pub(super) fn require_read_key(&self) -> anyhow::Result<()> {
-        let (policy, unavailable_reasons) = (self.policy(), &self.unavailable_reasons);
+        let (policy, unavailable_reasons) = (self.policy(), &self.unavailable_key_reasons);
         if self.available_keys.iter().any(|key| policy.may_read(&key.public_key())) {
             return Ok(());
         }
@@ -314,7 +314,7 @@ impl Keyring {
             found >= usize::from(needed),
             "{needed} of the party's spend keys must sign, but this wallet has {found}{}: add keys with --sign-with, \
              or collect signatures with --prepare FILE",
-            self.unavailable_reasons
+            self.unavailable_key_reasons
         );
         Ok(())
     }
@@ -361,7 +361,7 @@ impl Keyring {
     ///
     /// If the founding key is available, this also saves `marker_secret`, the secret with which desks encrypt their
     /// on-ledger hold and cancellation records.
-    pub(super) async fn save(
+    pub(super) async fn save_to_party_file(
         &mut self,
         keys: &[AvailableKey],
         pending_change: Option<&PolicyChange>,

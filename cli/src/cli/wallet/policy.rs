@@ -203,10 +203,10 @@ impl WalletSession {
                 key.source
             );
         }
-        if self.keys.stored_party_file_path().is_none() && !self.keys.unavailable_reasons.is_empty() {
+        if self.keys.stored_party_file_path().is_none() && !self.keys.unavailable_key_reasons.is_empty() {
             self.keys.require_read_key()?;
         }
-        self.keys.save(&self.keys.keys_matching(|key| active.contains(key)), None).await?;
+        self.keys.save_to_party_file(&self.keys.keys_matching(|key| active.contains(key)), None).await?;
         self.keys.fetch_and_save_policy_changes().await?;
         let (version, reinstates) = (self.policy_version(), self.skips_prompts);
         self.keys
@@ -252,7 +252,7 @@ impl WalletSession {
             let advice = "add keys with --sign-with, or collect signatures with --prepare FILE";
             // Do not list unavailable keys in the error for a recovery, because the party's regular keys are expected
             // to be lost.
-            let unavailable_reasons = if is_recovery { "" } else { &self.keys.unavailable_reasons };
+            let unavailable_reasons = if is_recovery { "" } else { &self.keys.unavailable_key_reasons };
             let missing = || anyhow::anyhow!("nothing was submitted, because {missing}{unavailable_reasons}: {advice}");
             return Err(retired_key_error.unwrap_or_else(missing));
         }
@@ -260,10 +260,10 @@ impl WalletSession {
             // Recovery keys should stay offline, so they are not listed in the party file.
             added_keys.retain(|key| policy.may_read(&key.public_key()));
             if !added_keys.is_empty() || change.previous.is_none() {
-                self.keys.save(&added_keys, Some(&change)).await?;
+                self.keys.save_to_party_file(&added_keys, Some(&change)).await?;
             } else if self.keys.stored_party_file_path().is_some() {
                 // Ignore a failure to update the party file, which may be read-only (a mounted secret, for example).
-                drop(self.keys.save(&[], Some(&change)).await);
+                drop(self.keys.save_to_party_file(&[], Some(&change)).await);
             }
             summary.warnings = self.new_policy_warnings(policy, &added_keys).await?;
         }
@@ -325,7 +325,7 @@ impl WalletSession {
         let is_last = earlier_record.is_none() || earlier_record == records.last();
         let sets_policy = matches!(signed.change.action, PolicyAction::Set(_) | PolicyAction::CompleteRecovery { .. });
         let approved_version = (is_last && sets_policy).then(|| signed.change.previous.map_or(1, |id| id.version + 1));
-        self.progress.mark_changing_policy();
+        self.submission_progress.mark_changing_policy();
         self.keys.policy_status = submit(&self.client, signed).await?;
         self.finish_change(ChangeSummary {
             was_already_committed: earlier_record.is_some(),
@@ -388,7 +388,7 @@ impl WalletSession {
         } else {
             Ok(())
         };
-        self.progress.finish();
+        self.submission_progress.finish();
         let mut report = self.report_policy(if was_already_committed && !self.is_json_output {
             "committed earlier"
         } else {
@@ -406,7 +406,7 @@ impl WalletSession {
         self.keys.enable_read_credentials();
         let has_new_keys = self.keys.policy_status.state().is_some_and(|state| state.attempts == 0);
         let review_result = if has_new_keys || withdraws_proposals {
-            self.review_allocations(withdraws_proposals, &mut report).await
+            self.report_or_withdraw_allocations(withdraws_proposals, &mut report).await
         } else {
             Ok(())
         };

@@ -136,7 +136,7 @@ impl WalletSession {
     pub(super) fn write_request(&self, mut request: SigningRequest) -> anyhow::Result<ExitCode> {
         let file = self.request_file.as_deref().context("specify the request file with --prepare")?;
         request.write(file)?;
-        self.progress.finish();
+        self.submission_progress.finish();
         if request.bodies().iter().any(is_merge) {
             bail!(
                 "the funds are in too many positions, so {} only merges them: sign and submit it, then run this \
@@ -182,7 +182,7 @@ impl WalletSession {
         }
         let (context, mut members) = (self.client.context().await?, Vec::new());
         for (index, body) in request.bodies().iter().enumerate() {
-            members.push(request.authorize(index, Prepared::decode(&canonical_bytes(body), &context)?)?);
+            members.push(request.add_collected_signatures(index, Prepared::decode(&canonical_bytes(body), &context)?)?);
         }
         match (&request.operation, members.as_slice(), output) {
             (RequestedOperation::CountersignOffer(_, offer), [signed], Some(output)) => {
@@ -201,7 +201,7 @@ impl WalletSession {
         request: &SigningRequest,
     ) -> anyhow::Result<ExitCode> {
         let members = members.into_iter().map(Prepared::finish).collect::<Result<Vec<_>, _>>()?;
-        members.last().into_iter().for_each(|last| self.progress.mark_submitted(&last.unresolved()));
+        members.last().into_iter().for_each(|last| self.submission_progress.mark_submitted(&last.unresolved()));
         // Report the outcome of the transaction that caused the atomic group's rejection, or otherwise of the group's
         // last transaction.
         let is_rejection_cause =

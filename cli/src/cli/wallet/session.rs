@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::arguments::{ReferenceOption, WalletCommand};
-use super::interruption::{WriteProgress, unknown_outcome_detail, unknown_outcome_text};
+use super::interruption::{SubmissionProgress, unknown_outcome_detail, unknown_outcome_text};
 use super::keyring::Keyring;
 use super::request::{RecordingSigner, RequestedOperation};
 use super::{history, lookups, proposals};
@@ -40,7 +40,7 @@ pub(super) struct WalletSession {
     pub(super) address_book: AddressBook,
     pub(super) address_book_file: PathBuf,
     pub(super) is_json_output: bool,
-    pub(super) progress: WriteProgress,
+    pub(super) submission_progress: SubmissionProgress,
     /// A warning that the command's reference may have been used before. It is set if the reference was not found but
     /// the ledger has pruned old references.
     pub(super) reference_reuse_warning: OnceLock<String>,
@@ -156,7 +156,10 @@ impl WalletSession {
             WalletCommand::Expire { terms } => {
                 let account = self.open_account().await?;
                 let allocations = allocations_for_terms(&account, &terms)?;
-                self.print_outcome(&account.expire(&expired_allocations(allocations, self.client.now())).await?, None)
+                self.print_outcome(
+                    &account.expire(&expired_allocations_or_all(allocations, self.client.now())).await?,
+                    None,
+                )
             }
             WalletCommand::Swap(command) => Box::pin(self.swap(command)).await,
             WalletCommand::History => self.print_history().await,
@@ -166,7 +169,7 @@ impl WalletSession {
     pub(super) async fn open_account(&self) -> anyhow::Result<Account> {
         let signer: Arc<dyn Signer> =
             if self.request_file.is_some() { self.recording_signer.clone() } else { self.keys.signer() };
-        let (account, progress) = (Account::open_for(&self.client, signer).await?, self.progress.clone());
+        let (account, progress) = (Account::open_for(&self.client, signer).await?, self.submission_progress.clone());
         Ok(account.on_submit(move |token| progress.mark_submitted(token)))
     }
 
@@ -407,7 +410,7 @@ impl WalletSession {
     /// Prints a transaction's outcome, including `terms` in JSON output. Returns a success exit code only if the
     /// transaction committed.
     pub(super) fn print_outcome(&self, outcome: &Outcome, terms: Option<&Terms>) -> anyhow::Result<ExitCode> {
-        self.progress.finish();
+        self.submission_progress.finish();
         let (status_name, detail) = match outcome {
             Outcome::Committed { record, .. } => ("committed", json::record(record)),
             Outcome::Rejected { rejection, .. } => ("rejected", json::rejection(rejection)),
@@ -494,7 +497,7 @@ fn allocations_for_terms(account: &Account, terms: &TermsId) -> anyhow::Result<V
 
 /// Returns only the expired allocations, omitting any that renewed the proposal. If none has expired by the local
 /// clock, returns all of them and lets the ledger decide.
-fn expired_allocations(mut allocations: Vec<LiveOutput>, now: LogTime) -> Vec<LiveOutput> {
+fn expired_allocations_or_all(mut allocations: Vec<LiveOutput>, now: LogTime) -> Vec<LiveOutput> {
     let has_expired = |output: &LiveOutput| matches!(output.contract, Contract::Allocation(it) if it.expires_at <= now);
     if allocations.iter().any(has_expired) {
         allocations.retain(has_expired);

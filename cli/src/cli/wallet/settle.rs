@@ -33,9 +33,9 @@ use crate::cli::signals::{EXIT_INTERRUPTED, wait_for_stop_request};
 /// The settlement strategy, which is the same as a desk's default.
 const DEFAULT_FUNDING_STRATEGY: &str = "shards:4:200";
 /// The size of each read from the trade file, in bytes.
-const CHUNK_BYTES: usize = 256 * 1024;
+const FILE_READ_BUFFER_BYTES: usize = 256 * 1024;
 /// The maximum number of trade file lines whose results are printed in one write.
-const REPORTS_PER_CHUNK: usize = 256;
+const LINE_REPORTS_PER_WRITE_MAX: usize = 256;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -117,7 +117,7 @@ pub(super) async fn run(wallet: SettleContext, arguments: SettleArguments) -> an
     wallet.keys.require_spend_quorum().context("`settle` needs a quorum on this machine, and cannot be prepared")?;
     let input = open_input(&arguments.file)?;
     if let Some(output) = arguments.output.as_deref().filter(|path| !is_standard_stream(path)) {
-        check_output(output, &input, &wallet)?;
+        check_output_path(output, &input, &wallet)?;
     }
     // Check that the ledger is reachable first, because the desk engine would otherwise wait for it indefinitely.
     wallet.client.position(Consistency::Linearizable).await?;
@@ -134,11 +134,11 @@ pub(super) async fn run(wallet: SettleContext, arguments: SettleArguments) -> an
     let settle_file = async {
         let file = engine
             .spool()
-            .receive(read_chunks(input))
+            .receive(file_byte_stream(input))
             .await
             .with_context(|| format!("reading {}", arguments.file.display()))?;
         engine.wait_until_started().await;
-        let run = start_file_run(&engine, &file, &arguments, &wallet).await?;
+        let run = start_trade_file_execution(&engine, &file, &arguments, &wallet).await?;
         tokio::select! {
             () = wait_for_stop_request(false) => exit_interrupted(arguments.dry_run),
             result = report_results(run, &arguments, wallet.is_json_output) => result,
@@ -181,7 +181,7 @@ fn open_input(path: &Path) -> anyhow::Result<File> {
 
 /// Fails before anything is settled if the response file cannot be written, or would replace a key or a file that this
 /// command reads.
-fn check_output(output: &Path, input: &File, wallet: &SettleContext) -> anyhow::Result<()> {
+fn check_output_path(output: &Path, input: &File, wallet: &SettleContext) -> anyhow::Result<()> {
     if output.extension().is_some_and(|it| ["xlsx", "xls", "ods"].iter().any(|kind| it.eq_ignore_ascii_case(kind))) {
         bail!(
             "--output {}: the results for a workbook are written as CSV, so the file name must end with .csv",
@@ -208,9 +208,9 @@ fn check_output(output: &Path, input: &File, wallet: &SettleContext) -> anyhow::
     Ok(())
 }
 
-fn read_chunks(input: File) -> impl futures::Stream<Item = io::Result<Bytes>> {
+fn file_byte_stream(input: File) -> impl futures::Stream<Item = io::Result<Bytes>> {
     stream::try_unfold(tokio::fs::File::from_std(input), |mut input| async move {
-        let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+        let mut chunk = BytesMut::with_capacity(FILE_READ_BUFFER_BYTES);
         Ok((input.read_buf(&mut chunk).await? > 0).then(|| (chunk.freeze(), input)))
     })
 }
@@ -270,13 +270,13 @@ impl KeyService for SinglePartyKeys {
         Ok(self.party_file.iter().map(|file| (self.party_name.clone(), Ok(file.clone()))).collect())
     }
 
-    fn create(&self, _name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
+    fn create_key(&self, _name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
         Err(DeskFault::InvalidSettings("a wallet has one key".to_owned()))
     }
 }
 
 /// Resolves any ambiguities in the file, prompting the user if possible, and then starts settling it.
-async fn start_file_run(
+async fn start_trade_file_execution(
     engine: &Engine,
     file: &SpooledFile,
     arguments: &SettleArguments,
@@ -351,7 +351,8 @@ async fn report_results(run: TradeFileExecution, arguments: &SettleArguments, js
     }));
     let bar = progress::new_bar(if arguments.dry_run { "Reading the file" } else { "Settling the file" }, "lines");
     bar.set_length(lines);
-    let (mut reports, mut counts) = (reports.ready_chunks(REPORTS_PER_CHUNK), BTreeMap::<LineStatus, u64>::new());
+    let (mut reports, mut counts) =
+        (reports.ready_chunks(LINE_REPORTS_PER_WRITE_MAX), BTreeMap::<LineStatus, u64>::new());
     while let Some(next) = reports.next().await {
         let next = next.into_iter().collect::<Result<Vec<_>, _>>()?;
         next.iter().for_each(|report| *counts.entry(report.status).or_default() += 1);
@@ -360,7 +361,8 @@ async fn report_results(run: TradeFileExecution, arguments: &SettleArguments, js
         }
         let bytes =
             if arguments.output.is_some() { response_writer.format_reports(&next).await? } else { Bytes::new() };
-        let text = next.into_iter().map(|report| line_text(report, json)).collect::<anyhow::Result<String>>()?;
+        let text =
+            next.into_iter().map(|report| format_line_report(report, json)).collect::<anyhow::Result<String>>()?;
         bar.set_position(counts.values().sum());
         let bar = bar.clone();
         // Write on a blocking thread, because a pager may block the output while the engine must keep running.
@@ -381,7 +383,7 @@ async fn report_results(run: TradeFileExecution, arguments: &SettleArguments, js
     Ok(if counts.contains_key(&LineStatus::Failed) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-fn line_text(report: LineReport, json: bool) -> anyhow::Result<String> {
+fn format_line_report(report: LineReport, json: bool) -> anyhow::Result<String> {
     if json {
         return Ok(serde_json::to_string(&LineReportView::from(report))? + "\n");
     }

@@ -137,7 +137,7 @@ impl WalletSession {
     }
 
     /// Fails unless current spend keys of the offering party signed the offer. Returns whether they form a quorum.
-    async fn check_offer_keys(&self, signed: &SignedOffer) -> anyhow::Result<bool> {
+    async fn offer_has_spend_quorum(&self, signed: &SignedOffer) -> anyhow::Result<bool> {
         let status = self.client.policy(&signed.offer.party(), Consistency::Linearizable).await?;
         match signed.signature.check(status.id().as_ref().zip(status.policy())) {
             Ok(()) => Ok(true),
@@ -157,12 +157,12 @@ impl WalletSession {
         }
         let swap_legs = self.offer_legs(offer)?;
         self.print_offer(offer, &swap_legs).await?;
-        let is_expected = self.check_expected_legs(&expected, &swap_legs).await?;
+        let is_expected = self.check_expected_legs_if_given(&expected, &swap_legs).await?;
         if let Some(transaction) = outcome::settling_transaction(&self.client, offer.terms()).await? {
             return Ok(outcome::print_settled(offer.terms(), &transaction, self.is_json_output));
         }
         self.require_unexpired(offer)?;
-        self.check_offer_keys(&signed).await?;
+        self.offer_has_spend_quorum(&signed).await?;
         let latest =
             self.client.now().plus_millis(saturating::millis(expires_within).saturating_add(CLOCK_SKEW_MS_MAX));
         if valid_until > latest {
@@ -243,17 +243,17 @@ impl WalletSession {
         let prepared = offer.verify(&self.client.context().await?, acceptance)?;
         let swap_legs = self.offer_legs(offer)?;
         self.print_offer(offer, &swap_legs).await?;
-        let is_expected = self.check_expected_legs(expected, &swap_legs).await?;
+        let is_expected = self.check_expected_legs_if_given(expected, &swap_legs).await?;
         if let Some(exit_code) =
             outcome::print_if_final(&self.client, offer.terms(), acceptance, self.is_json_output).await?
         {
             return Ok(exit_code);
         }
         self.require_unexpired(offer)?;
-        if let Some(unknown) = self.check_acceptor_keys(offer, acceptance).await? {
+        if let Some(unknown) = self.outcome_if_acceptor_keys_retired(offer, acceptance).await? {
             return self.print_outcome(&unknown, Some(offer.terms()));
         }
-        let has_quorum = self.check_offer_keys(&accepted_offer.signed_offer).await?;
+        let has_quorum = self.offer_has_spend_quorum(&accepted_offer.signed_offer).await?;
         if self.request_file.is_some() {
             return self
                 .prepare_request(RequestedOperation::CompleteSwap(
@@ -274,7 +274,7 @@ impl WalletSession {
     ///
     /// If the signing keys were retired, returns an unknown outcome, because the swap could still commit: an earlier
     /// run may have sent this party's signature, and the counterparty can sign again.
-    async fn check_acceptor_keys(
+    async fn outcome_if_acceptor_keys_retired(
         &self,
         offer: &SwapOffer,
         acceptance: &SwapAcceptance,
@@ -304,19 +304,19 @@ impl WalletSession {
         self.keys.check_read_access()?;
         let AcceptedOffer { signed_offer: signed, acceptance } = AcceptedOffer::parse(accepted)?;
         let prepared = signed.offer.verify(&self.client.context().await?, &acceptance)?;
-        self.submit_signed_swap(&signed.offer, request.authorize(0, prepared)?).await
+        self.submit_signed_swap(&signed.offer, request.add_collected_signatures(0, prepared)?).await
     }
 
     async fn submit_signed_swap(&self, offer: &SwapOffer, prepared: Prepared) -> anyhow::Result<ExitCode> {
         let signed = prepared.finish()?;
-        self.progress.mark_submitted(&signed.unresolved());
+        self.submission_progress.mark_submitted(&signed.unresolved());
         let outcome = self.client.submit(&signed).await;
         // After a rejection, check whether the swap has settled anyway, because another acceptance of the same terms
         // may have committed first.
         if outcome.rejection().is_some()
             && let Some(winner) = outcome::settling_transaction(&self.client, offer.terms()).await?
         {
-            self.progress.finish();
+            self.submission_progress.finish();
             return Ok(outcome::print_settled(offer.terms(), &winner, self.is_json_output));
         }
         outcome.rejection().into_iter().for_each(outcome::explain_spent_input);
@@ -360,7 +360,11 @@ impl WalletSession {
     }
 
     /// Returns whether the user passed `--expect`. Fails if `--expect` describes a different swap.
-    async fn check_expected_legs(&self, expected: &ExpectedSwapOption, swap_legs: &SwapLegs) -> anyhow::Result<bool> {
+    async fn check_expected_legs_if_given(
+        &self,
+        expected: &ExpectedSwapOption,
+        swap_legs: &SwapLegs,
+    ) -> anyhow::Result<bool> {
         let [with, pay, pay_asset, receive, receive_asset] = expected.expect.as_slice() else { return Ok(false) };
         let amount =
             |text: &str| text.parse::<DecimalAmount>().with_context(|| format!("--expect: the amount {text:?}"));

@@ -80,7 +80,7 @@ impl Client {
     {
         let (position, stream) =
             self.call_with_failover(self.new_call_deadline(), attempt).await.map_err(|(problem, _)| problem)?;
-        Ok((position, self.monitor_stream(position, stream)))
+        Ok((position, self.fail_stream_if_unresponsive(position, stream)))
     }
 
     /// Makes one attempt to open a submission stream to an endpoint.
@@ -101,7 +101,7 @@ impl Client {
         };
         let BatchStream { outgoing, incoming } =
             open_attempt.await.map_err(|failure| self.record_failure(position, failure))?;
-        Ok(BatchStream { outgoing, incoming: self.monitor_stream(position, incoming) })
+        Ok(BatchStream { outgoing, incoming: self.fail_stream_if_unresponsive(position, incoming) })
     }
 
     /// Retries a call until it succeeds, fails permanently or reaches the deadline. On success, returns the responding
@@ -300,7 +300,11 @@ impl Client {
     }
 
     /// Wraps a stream so that it ends with an error if its node becomes unresponsive.
-    fn monitor_stream<T: Send + 'static>(&self, position: usize, messages: MessageStream<T>) -> MessageStream<T> {
+    fn fail_stream_if_unresponsive<T: Send + 'static>(
+        &self,
+        position: usize,
+        messages: MessageStream<T>,
+    ) -> MessageStream<T> {
         let (client, endpoint_table, endpoint) =
             (self.clone(), Arc::clone(&self.inner.endpoint_table), self.endpoint_table_index(position));
         let mut open =

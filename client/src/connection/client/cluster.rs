@@ -36,7 +36,7 @@ struct CacheState {
     /// The cached cluster metadata and its expiry time.
     cached_cluster: Option<(Arc<Cluster>, Instant)>,
     /// The highest configuration epoch that the client has seen.
-    epoch: u64,
+    highest_seen_epoch: u64,
     /// The number of times that the cache has been invalidated.
     invalidation_count: u64,
     handled_invalidation_count: u64,
@@ -50,8 +50,8 @@ impl ClusterCache {
     /// Invalidates the cache if the head has a new epoch, which means that the configuration has changed.
     pub(super) fn observe_epoch(&self, head: &Head) {
         let mut state = self.lock();
-        if head.epoch > state.epoch {
-            state.epoch = head.epoch;
+        if head.epoch > state.highest_seen_epoch {
+            state.highest_seen_epoch = head.epoch;
             state.invalidation_count += 1;
         }
     }
@@ -130,11 +130,11 @@ impl Client {
         }
         let cluster = Cluster::try_from(&response).map_err(|fault| invalid_response(&fault))?;
         let mut state = self.inner.cluster_cache.lock();
-        let epoch = response.validators.map_or(state.epoch, |validators| validators.epoch);
-        let fresh_for = if epoch < state.epoch { REFRESH_TIMEOUT } else { CACHE_TTL };
+        let epoch = response.validators.map_or(state.highest_seen_epoch, |validators| validators.epoch);
+        let fresh_for = if epoch < state.highest_seen_epoch { REFRESH_TIMEOUT } else { CACHE_TTL };
         state.cached_cluster = Some((Arc::new(cluster.clone()), Instant::now() + fresh_for));
-        (state.epoch, state.handled_invalidation_count) =
-            (state.epoch.max(epoch), state.handled_invalidation_count.max(invalidations));
+        (state.highest_seen_epoch, state.handled_invalidation_count) =
+            (state.highest_seen_epoch.max(epoch), state.handled_invalidation_count.max(invalidations));
         Ok(cluster)
     }
 

@@ -32,7 +32,7 @@ impl Client {
     pub async fn advance_log_time(&self) -> Result<(), Problem> {
         let build_error =
             || Problem::new(ProblemKind::DoubtfulAnswer, "the node reports limits that allow no transaction");
-        let outcome = self.submit(&probe_transaction(self.context().await?).ok_or_else(build_error)?).await;
+        let outcome = self.submit(&time_advancing_transaction(self.context().await?).ok_or_else(build_error)?).await;
         self.observe_log_time(&outcome);
         match outcome {
             Outcome::Committed { .. } | Outcome::Rejected { .. } => Ok(()),
@@ -72,14 +72,14 @@ impl Client {
     /// log time has reached `time`.
     pub(crate) async fn try_advance_log_time_to(&self, time: LogTime, deadline: Instant) -> bool {
         let Ok(context) = self.context().await else { return false };
-        let Some(probe) = probe_transaction(Context { valid_until: time, ..context }) else { return false };
+        let Some(probe) = time_advancing_transaction(Context { valid_until: time, ..context }) else { return false };
         let outcomes = self.submit_until(&SignedSubmission::from_transactions(&[probe]), deadline).await;
         matches!(outcomes.first().and_then(Outcome::rejection), Some(Rejection::Expired { .. }))
     }
 }
 
 /// Builds a transaction that refunds a nonexistent allocation. It needs no signature and is always rejected.
-fn probe_transaction(context: Context) -> Option<SignedTransaction> {
+fn time_advancing_transaction(context: Context) -> Option<SignedTransaction> {
     let zero_party = Party::from_bytes([0; 32]);
     let contract = Contract::Allocation(Allocation {
         terms: TermsId::from_bytes([0; 32]),

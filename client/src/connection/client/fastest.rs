@@ -31,7 +31,7 @@ pub(crate) struct FasterEndpoint {
 
 /// The state of the search for a faster endpoint, for submissions that are not sent over a stream.
 #[derive(Debug, Default)]
-pub(super) struct BackgroundSearch {
+pub(super) struct FasterEndpointSearch {
     started_at: Option<Instant>,
     /// The positions of the current endpoint and of the faster endpoint to switch to.
     pending_endpoint_switch: Option<(usize, usize)>,
@@ -81,7 +81,7 @@ impl Client {
     /// Switches to the faster endpoint, if the background search found one. Call this only just before a submission;
     /// otherwise, local reads on the new node could miss the previous submission.
     pub(super) fn switch_to_faster_endpoint(&self) {
-        let found = self.background_search().pending_endpoint_switch.take();
+        let found = self.lock_faster_endpoint_search().pending_endpoint_switch.take();
         if let Some((from, to)) = found {
             self.switch_endpoint(from, to);
         }
@@ -89,8 +89,8 @@ impl Client {
 
     /// Starts a background search for a faster endpoint, at most once per `SEARCH_INTERVAL`. Called after each
     /// non-streamed submission.
-    pub(super) fn search_in_background(&self) {
-        let (from, mut search) = (self.endpoint_cursor(), self.background_search());
+    pub(super) fn start_faster_endpoint_search(&self) {
+        let (from, mut search) = (self.endpoint_cursor(), self.lock_faster_endpoint_search());
         if self.should_seek_faster_endpoint(from, false)
             && search.started_at.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL)
         {
@@ -98,7 +98,8 @@ impl Client {
             let client = self.clone();
             drop(seams::tasks::spawn(async move {
                 let found = client.find_faster_endpoint(from, false).await;
-                client.background_search().pending_endpoint_switch = found.map(|faster| (from, faster.endpoint_cursor));
+                client.lock_faster_endpoint_search().pending_endpoint_switch =
+                    found.map(|faster| (from, faster.endpoint_cursor));
             }));
         }
     }
@@ -121,7 +122,7 @@ impl Client {
         self.inner.endpoint_table.round_trip(self.endpoint_table_index(position)).get().unwrap_or_default()
     }
 
-    fn background_search(&self) -> MutexGuard<'_, BackgroundSearch> {
-        self.inner.endpoint_search.lock()
+    fn lock_faster_endpoint_search(&self) -> MutexGuard<'_, FasterEndpointSearch> {
+        self.inner.faster_endpoint_search.lock()
     }
 }

@@ -164,7 +164,7 @@ impl Client {
                 let consistency =
                     if has_no_outcomes { Consistency::Linearizable } else { Consistency::AtLeast(acknowledged_size) };
                 drop(timeout(self.node_response_timeout(), self.head(consistency)).await);
-            } else if let Err(problem) = self.check_heads(heads, deadline).await {
+            } else if let Err(problem) = self.check_heads_against_node_logs(heads, deadline).await {
                 let mut state = heads.lock();
                 state.failed_check_count += 1;
                 state.last_failure = Some(problem);

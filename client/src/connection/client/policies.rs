@@ -32,10 +32,10 @@ const PARTIES_PER_REQUEST_MAX: usize = 256;
 /// The maximum number of policy changes that one call collects. A faulty node could otherwise send an endless list.
 const FETCHED_POLICY_CHANGES_MAX: usize = 100_000;
 /// How often the client rereads the signing policies of open accounts, to detect that a key recovery has started.
-const WATCH_INTERVAL: Duration = Duration::from_secs(10);
+const POLICY_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a client advances log time while it waits for a key recovery's delay to elapse. The interval is well below
 /// [`RecoveryClock::GAP_MS_MAX`], so all of the time counts towards the delay.
-const RECOVERY_POLL_INTERVAL: Duration = Duration::from_secs(600);
+const RECOVERY_TIME_ADVANCE_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
 pub(super) struct PolicyCache(Mutex<KnownPolicies>);
@@ -322,7 +322,10 @@ impl Client {
         loop {
             let outcome = self.change_policy(signed).await;
             let ChangeOutcome::Refused(ChangeRefusal::TooEarly { remaining_ms }) = outcome else { return outcome };
-            sleep(Duration::from_millis(remaining_ms).clamp(Duration::from_millis(100), RECOVERY_POLL_INTERVAL)).await;
+            sleep(
+                Duration::from_millis(remaining_ms).clamp(Duration::from_millis(100), RECOVERY_TIME_ADVANCE_INTERVAL),
+            )
+            .await;
         }
     }
 
@@ -389,7 +392,7 @@ impl Client {
 
 async fn poll_watched_policies(client: Weak<ClientInner>) {
     loop {
-        sleep(WATCH_INTERVAL).await;
+        sleep(POLICY_POLL_INTERVAL).await;
         let Some(shared) = client.upgrade() else { return };
         let parties: Vec<Party> =
             shared.policies.lock().last_warned_revision_by_watched_party.keys().copied().collect();

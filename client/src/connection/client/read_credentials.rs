@@ -38,7 +38,7 @@ type MessageStream<T> = BoxStream<'static, Result<T, Problem>>;
 pub(super) struct ReadCredentials {
     /// Whether a node has reported that the ledger is private. A private ledger never becomes open again.
     is_private: AtomicBool,
-    batches_per_counterparty: AtomicBool,
+    separates_counterparties: AtomicBool,
     conceals_balances: AtomicBool,
     /// Whether the signing policies must be reread. Set when a node refuses a read credential, because a policy change
     /// may have revoked it.
@@ -257,14 +257,14 @@ impl Client {
     /// Makes this client's strategies combine settlements in one transaction only if they involve the same parties, as
     /// on a private ledger. The proof of a settlement then reveals no settlement of a third party.
     pub fn separate_counterparties(&self) {
-        self.inner.credentials.batches_per_counterparty.store(true, Ordering::Relaxed);
+        self.inner.credentials.separates_counterparties.store(true, Ordering::Relaxed);
     }
 
     /// Whether strategies use separate transactions for different counterparties, either on request or because a node
     /// has reported that the ledger is private.
     #[must_use]
     pub fn separates_counterparties(&self) -> bool {
-        (self.is_known_private() || self.inner.credentials.batches_per_counterparty.load(Ordering::Relaxed))
+        (self.is_known_private() || self.inner.credentials.separates_counterparties.load(Ordering::Relaxed))
             && !injected_bugs::is_injected(injected_bugs::InjectedBug::CounterpartiesMixed)
     }
 
@@ -282,7 +282,7 @@ impl Client {
     }
 
     fn is_credential_usable(&self, credential: &ReadCredential, at: LogTime) -> bool {
-        self.is_credential_valid(credential, at) && !self.is_credential_revoked(credential)
+        self.is_credential_unexpired_for_ledger(credential, at) && !self.is_credential_revoked(credential)
     }
 
     fn is_credential_revoked(&self, credential: &ReadCredential) -> bool {
@@ -292,7 +292,7 @@ impl Client {
         })
     }
 
-    fn is_credential_valid(&self, credential: &ReadCredential, at: LogTime) -> bool {
+    fn is_credential_unexpired_for_ledger(&self, credential: &ReadCredential, at: LogTime) -> bool {
         // Check only the credential's expiry if no node has responded yet, because the ledger's identity is still
         // unknown.
         let ledger = self.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
@@ -345,7 +345,7 @@ impl Client {
             // triggers another renewal.
             let is_renewable = source.signer.is_some() && source.retired_by_policy.is_none();
             source.credential.filter(|credential| {
-                self.is_credential_valid(credential, now)
+                self.is_credential_unexpired_for_ledger(credential, now)
                     && (needs_all_credentials || is_renewable || !self.is_credential_revoked(credential))
             })
         };

@@ -220,7 +220,7 @@ impl Client {
     /// If no node responds in time.
     #[compiled_once]
     pub async fn proposal(&self, terms: &TermsId, consistency: Consistency) -> Result<Option<Proposal>, Problem> {
-        let found = self.query_terms(terms, consistency).await?.proposals.into_iter().next();
+        let found = self.fetch_proposals_for_terms(terms, consistency).await?.proposals.into_iter().next();
         match found {
             Some(other) if other.terms.id() != *terms => {
                 Err(Problem::new(ProblemKind::DoubtfulAnswer, "the proposal is for different terms"))
@@ -239,7 +239,7 @@ impl Client {
         terms: &TermsId,
         consistency: Consistency,
     ) -> Result<Option<TransactionId>, Problem> {
-        Ok(self.query_terms(terms, consistency).await?.settled_by)
+        Ok(self.fetch_proposals_for_terms(terms, consistency).await?.settled_by)
     }
 
     /// Returns whether a proposal with these terms is still open and, if not, how it was closed.
@@ -248,10 +248,14 @@ impl Client {
     /// If no node responds in time.
     #[compiled_once]
     pub async fn terms_status(&self, terms: &TermsId, consistency: Consistency) -> Result<TermsStatus, Problem> {
-        Ok(self.query_terms(terms, consistency).await?.terms_status(self.now()))
+        Ok(self.fetch_proposals_for_terms(terms, consistency).await?.terms_status(self.now()))
     }
 
-    pub(crate) async fn query_terms(&self, terms: &TermsId, consistency: Consistency) -> Result<Proposals, Problem> {
+    pub(crate) async fn fetch_proposals_for_terms(
+        &self,
+        terms: &TermsId,
+        consistency: Consistency,
+    ) -> Result<Proposals, Problem> {
         let request = wire::ListProposalsRequest {
             terms: id_to_bytes(terms.as_bytes()),
             consistency: Some(consistency.into()),

@@ -99,7 +99,7 @@ impl Client {
     /// signatures. Unlike [`Self::resolve`], this method does not wait for the transaction to expire, so `token` must
     /// be the most recently signed copy.
     pub(crate) async fn resolve_and_reauthorize(&self, token: &Unresolved, signers: &[Arc<dyn Signer>]) -> Outcome {
-        let outcome = self.resolve_signed_bytes(token, self.new_call_deadline()).await;
+        let outcome = self.resolve_without_reauthorizing(token, self.new_call_deadline()).await;
         self.reauthorize_group(token.submission(), signers, outcome).await
     }
 
@@ -151,7 +151,7 @@ impl Client {
 
     /// Returns whether the party's existing signatures were valid under the earlier policy that they were made for.
     /// Without this check, an attacker who can write to an outbox could get an arbitrary transaction signed.
-    async fn was_authorized(&self, prepared: &Prepared, party: &Party) -> Result<bool, Problem> {
+    async fn was_authorized_by_earlier_policy(&self, prepared: &Prepared, party: &Party) -> Result<bool, Problem> {
         let Some(authorization) = prepared.authorization_of(party) else { return Ok(false) };
         let satisfies =
             |record: &PolicyRecord| authorization.check(Some((&record.state.id, &record.state.policy))).is_ok();
@@ -174,7 +174,7 @@ impl Client {
                 match (self.cached_authorization_fault(&prepared, &party), signer) {
                     (None, _) => {}
                     (Some(AuthorizationFault::RetiredKeys), Some(signer)) => {
-                        if !self.was_authorized(&prepared, &party).await? {
+                        if !self.was_authorized_by_earlier_policy(&prepared, &party).await? {
                             return Ok(None);
                         }
                         prepared = self.sign_with(&**signer, prepared).await?;

@@ -64,7 +64,7 @@ impl Client {
         self.switch_to_faster_endpoint();
         match self.call_with_failover(deadline, attempt).await {
             Ok((position, (decisions, head))) => {
-                self.search_in_background();
+                self.start_faster_endpoint_search();
                 self.observe_response_head(position, &head);
                 self.record_outcomes(submission, decisions)
             }
@@ -102,14 +102,14 @@ impl Client {
         if token.is_missing_a_signature() {
             return self.await_counterparty_submission(token, deadline).await;
         }
-        let outcome = self.resolve_signed_bytes(token, deadline).await;
+        let outcome = self.resolve_without_reauthorizing(token, deadline).await;
         if !outcome.is_unauthorised() || !token.has_valid_signatures() {
             return outcome;
         }
         if self.now() >= token.valid_until() && self.try_advance_log_time_to(token.valid_until(), deadline).await {
             // Resolve once more. The transaction has expired, so no copy can commit, and a `SignatureInvalid` rejection
             // (126) is now final even if the client may not read the transaction.
-            return self.resolve_signed_bytes(token, deadline).await;
+            return self.resolve_without_reauthorizing(token, deadline).await;
         }
         let awaited_outcome = self.await_counterparty_submission(token, deadline).await;
         if !matches!(&awaited_outcome, Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::OutcomeUnknown)
@@ -127,7 +127,7 @@ impl Client {
     /// Determines the outcome of the transaction exactly as it is signed in `token`. If those signatures are
     /// unauthorised, the same transaction may still commit with other signatures.
     #[compiled_once]
-    pub(super) async fn resolve_signed_bytes(&self, token: &Unresolved, deadline: Instant) -> Outcome {
+    pub(super) async fn resolve_without_reauthorizing(&self, token: &Unresolved, deadline: Instant) -> Outcome {
         if let Some(outcome) = self.look_up_outcome(token, deadline).await {
             return outcome;
         }

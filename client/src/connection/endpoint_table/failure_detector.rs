@@ -22,7 +22,7 @@ pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 const UNRESPONSIVE_SKIP_DURATION: Duration = Duration::from_secs(1);
 /// The maximum number of times that the silence timeout doubles. It doubles with each failover until a node responds to
 /// a call. Otherwise a client on a slow link, whose probes queue behind its uploads, would fail over endlessly.
-const TIMEOUT_DOUBLINGS_MAX: u32 = 4;
+const SILENCE_TIMEOUT_DOUBLINGS_MAX: u32 = 4;
 
 /// The reason why one attempt to call an endpoint failed.
 #[derive(Debug)]
@@ -124,8 +124,8 @@ impl EndpointTable {
     async fn wait_for_failover_target(&self, endpoint: usize) -> usize {
         loop {
             let started = Instant::now();
-            let silence_timeout =
-                self.silence_timeout * (1 << self.state.lock().failover_count.min(TIMEOUT_DOUBLINGS_MAX));
+            let silence_timeout = self.silence_timeout
+                * (1 << self.state.lock().failovers_since_last_response.min(SILENCE_TIMEOUT_DOUBLINGS_MAX));
             sleep(silence_timeout).await;
             let is_silent = || self.state.lock().endpoints[endpoint].last_response_at.is_none_or(|at| at <= started);
             if !is_silent() {
@@ -166,7 +166,7 @@ impl EndpointTable {
         // Count the failover only once, because concurrent calls can detect the same unresponsive node.
         if endpoint_state.unresponsive_since.replace((Instant::now(), responsive_endpoint)).is_none() {
             tracing::debug!(node = self.endpoint_name(endpoint), "a node is unresponsive while another node responds");
-            state.failover_count = state.failover_count.saturating_add(1);
+            state.failovers_since_last_response = state.failovers_since_last_response.saturating_add(1);
         }
     }
 }

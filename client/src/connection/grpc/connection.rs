@@ -36,12 +36,12 @@ use crate::connection::route::Route;
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of consecutive health checks that must report "not ready" before the client tries to replace the
 /// connection. Most elections finish sooner.
-const NOT_READY_CHECKS_THRESHOLD: u32 = 2;
+const NOT_READY_CHECKS_BEFORE_RECONNECT: u32 = 2;
 /// The maximum number of times that the backoff doubles between attempts to replace an unhealthy connection.
 const BACKOFF_DOUBLINGS_MAX: u32 = 2;
 /// The maximum number of times that the health check timeout doubles during consecutive reconnections. On a slow link,
 /// the checks queue behind the client's own uploads, which must be able to finish.
-const TIMEOUT_DOUBLINGS_MAX: u32 = 4;
+const HEALTH_CHECK_TIMEOUT_DOUBLINGS_MAX: u32 = 4;
 
 /// An endpoint's connection and the task that monitors it.
 #[derive(Debug)]
@@ -180,14 +180,18 @@ impl MonitorState {
         loop {
             sleep(HEALTH_CHECK_INTERVAL).await;
             self.wait_until_used().await;
-            let (current, limit) =
-                (self.current_connection(), check_timeout * (1 << replacements.min(TIMEOUT_DOUBLINGS_MAX)));
+            let (current, limit) = (
+                self.current_connection(),
+                check_timeout * (1 << replacements.min(HEALTH_CHECK_TIMEOUT_DOUBLINGS_MAX)),
+            );
             let Err(fault) = self.check_health(&current, limit).await else {
                 (failures, replacement_attempts, replacements) = (0, 0, 0);
                 continue;
             };
             failures = failures.saturating_add(1);
-            if (fault == NodeFault::NotReady && failures < NOT_READY_CHECKS_THRESHOLD) || Instant::now() < trial_due {
+            if (fault == NodeFault::NotReady && failures < NOT_READY_CHECKS_BEFORE_RECONNECT)
+                || Instant::now() < trial_due
+            {
                 continue;
             }
             if self.try_replace_connection(&current, limit).await {
@@ -212,14 +216,14 @@ impl MonitorState {
     /// Opens a new connection, and switches to it if it is healthy while `current` is still unhealthy. Returns whether
     /// the connection was replaced.
     async fn try_replace_connection(&self, current: &Connection, limit: Duration) -> bool {
-        current.dialler.demote_address();
+        current.dialler.demote_last_dialled_address();
         let trial = Connection::new(&self.route);
         let mut stub = LedgerClient::new(trial.channel.clone());
         if let Ok(Ok(node)) = timeout(CONNECT_TIMEOUT.max(limit), stub.get_cluster(wire::GetClusterRequest {})).await {
             *trial.cluster_info.lock() = Some(node.into_inner());
         }
         if trial.node_id().is_none() || self.check_health(&trial, limit).await.is_err() {
-            trial.dialler.demote_address();
+            trial.dialler.demote_last_dialled_address();
             return false;
         }
         match self.check_health(current, limit).await {

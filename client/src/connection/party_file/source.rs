@@ -133,7 +133,7 @@ impl KeySigner for HsmKey {
     }
 
     fn unavailable_reason(&self) -> Option<String> {
-        self.key.poll_fault().map(|fault| format!("{}: {fault}", self.name.token_name))
+        self.key.poll_health_fault().map(|fault| format!("{}: {fault}", self.name.token_name))
     }
 }
 

@@ -46,11 +46,11 @@ pub(super) async fn run(
         in_flight: InFlightSubmissions::default(),
         connection: ConnectionState::Idle,
         endpoint_cursor: 0,
-        failure_count: 0,
+        connection_failure_count: 0,
         paused_until: Instant::now(),
         response_wait_started_at: Instant::now(),
-        in_flight_max: options.open_max,
-        endpoint_search: None,
+        in_flight_limit: options.open_max,
+        faster_endpoint_search: None,
         next_search_at: Instant::now(),
         next_connection: None,
         is_connected_to_leader: false,
@@ -78,8 +78,8 @@ pub(super) async fn run(
             }
             // This branch is cancel safe, because the future that searches for a faster endpoint is stored in the
             // pipeline.
-            Some(found) = OptionFuture::from(pipeline.endpoint_search.as_mut()) => {
-                (pipeline.endpoint_search, pipeline.next_connection) = (None, found);
+            Some(found) = OptionFuture::from(pipeline.faster_endpoint_search.as_mut()) => {
+                (pipeline.faster_endpoint_search, pipeline.next_connection) = (None, found);
             }
             // This branch is cancel safe, because the next loop iteration handles all expired timers.
             () = sleep_until_due(next_timer_at) => {}
@@ -163,16 +163,16 @@ struct Pipeline {
     endpoint_cursor: usize,
     /// The number of connection failures since the pipeline last received a definite outcome. It determines the
     /// reconnection backoff.
-    failure_count: u32,
+    connection_failure_count: u32,
     /// The time until which sending is paused because the node is overloaded.
     paused_until: Instant,
     /// The current limit on in-flight submissions. It is halved when the node is overloaded, and grows by one with each
     /// outcome.
-    in_flight_max: usize,
+    in_flight_limit: usize,
     /// When the node last responded, or when the pipeline started waiting for a response.
     response_wait_started_at: Instant,
     /// The running search for a faster endpoint.
-    endpoint_search: Option<BoxFuture<'static, Option<(FasterEndpoint, BatchStream)>>>,
+    faster_endpoint_search: Option<BoxFuture<'static, Option<(FasterEndpoint, BatchStream)>>>,
     next_search_at: Instant,
     /// A faster endpoint and an open stream to it. The pipeline switches to this stream once the current connection has
     /// no outstanding responses.
@@ -184,7 +184,7 @@ struct Pipeline {
 impl Pipeline {
     fn is_ready_to_send(&self) -> bool {
         let is_paused = self.paused_until > Instant::now() || self.next_connection.is_some();
-        self.in_flight.has_submissions_to_send() && !is_paused && self.in_flight.sent_count() < self.in_flight_max
+        self.in_flight.has_submissions_to_send() && !is_paused && self.in_flight.sent_count() < self.in_flight_limit
     }
 
     fn next_timer_at(&self) -> Option<Instant> {
@@ -206,13 +206,13 @@ impl Pipeline {
     fn start_endpoint_search_if_due(&mut self) {
         let is_light_load = self.in_flight.len() <= LIGHT_LOAD_SUBMISSIONS_MAX
             && self.response_wait_started_at.elapsed() < LEADER_RESPONSE_TIMEOUT / 4;
-        if self.endpoint_search.is_none()
+        if self.faster_endpoint_search.is_none()
             && self.next_search_at <= Instant::now()
             && self.client.should_seek_faster_endpoint(self.endpoint_cursor, is_light_load)
         {
             self.next_search_at = Instant::now() + SEARCH_INTERVAL;
             let (client, from) = (self.client.clone(), self.endpoint_cursor);
-            self.endpoint_search = Some(Box::pin(async move {
+            self.faster_endpoint_search = Some(Box::pin(async move {
                 let faster = client.find_faster_endpoint(from, is_light_load).await?;
                 Some((faster, client.open_submission_stream(faster.endpoint_cursor).await.ok()?))
             }));
@@ -280,7 +280,7 @@ impl Pipeline {
         }
         let SubmitterOptions { message_submissions_max, message_bytes_max, .. } = self.options;
         let submissions_max =
-            message_submissions_max.min(self.in_flight_max.saturating_sub(self.in_flight.sent_count()));
+            message_submissions_max.min(self.in_flight_limit.saturating_sub(self.in_flight.sent_count()));
         let submissions = self.in_flight.take_submissions_to_send(submissions_max, message_bytes_max);
         if !submissions.is_empty() {
             permit.send(wire::SubmitRequest {
@@ -300,8 +300,8 @@ impl Pipeline {
         });
         match decision_result {
             Ok(decisions) => {
-                self.failure_count = 0;
-                self.in_flight_max = self.in_flight_max.saturating_add(1).min(self.options.open_max);
+                self.connection_failure_count = 0;
+                self.in_flight_limit = self.in_flight_limit.saturating_add(1).min(self.options.open_max);
                 self.in_flight.complete(tag, |submission| self.client.record_outcomes(submission, decisions));
             }
             Err(problem) => {
@@ -334,7 +334,7 @@ impl Pipeline {
     /// Backs off from an overloaded node: pauses sending until `due`, and halves the limit on in-flight submissions.
     fn back_off_until(&mut self, due: Instant) {
         if self.paused_until <= Instant::now() {
-            self.in_flight_max = self.in_flight.sent_count().div_euclid(2).max(IN_FLIGHT_LIMIT_MIN);
+            self.in_flight_limit = self.in_flight.sent_count().div_euclid(2).max(IN_FLIGHT_LIMIT_MIN);
         }
         self.paused_until = self.paused_until.max(due);
     }
@@ -343,15 +343,15 @@ impl Pipeline {
     /// the client to retry later.
     fn reconnect(&mut self, problem: Problem) {
         tracing::debug!(%problem, open = self.in_flight.sent_count(), "the pipeline switches to another node");
-        (self.endpoint_search, self.next_connection, self.is_connected_to_leader) = (None, None, false);
+        (self.faster_endpoint_search, self.next_connection, self.is_connected_to_leader) = (None, None, false);
         self.next_search_at = Instant::now() + SEARCH_INTERVAL;
         self.in_flight.requeue_sent(&problem);
         self.in_flight.set_last_problem(&problem);
-        self.failure_count = self.failure_count.saturating_add(1);
+        self.connection_failure_count = self.connection_failure_count.saturating_add(1);
         if problem.retry() != Retry::Later {
             self.client.fail_over_from(self.endpoint_cursor);
         }
-        let pause = self.client.budgeted_backoff(self.failure_count, &problem);
+        let pause = self.client.budgeted_backoff(self.connection_failure_count, &problem);
         self.connect(pause);
     }
 }

@@ -132,7 +132,7 @@ impl TransactionSender {
 
     /// Divides expired allocations among refund transactions. If counterparties must not share a transaction, the
     /// allocations are grouped by their terms, because an allocation does not record its counterparties.
-    pub(super) fn group_refunds(&self, mut expired: Vec<LiveOutput>) -> Vec<Vec<LiveOutput>> {
+    pub(super) fn group_allocations_for_refund(&self, mut expired: Vec<LiveOutput>) -> Vec<Vec<LiveOutput>> {
         let separates = self.client.separates_counterparties();
         let terms = |output: &LiveOutput| match output.contract {
             Contract::Allocation(locked) if separates => Some(locked.terms),
@@ -158,7 +158,7 @@ impl TransactionSender {
         unspent: &[LiveOutput],
         mut on_result: impl FnMut(TransactionDraft, AttemptResult),
     ) {
-        for mut expired in self.group_refunds(self.expired_allocations(unspent)) {
+        for mut expired in self.group_allocations_for_refund(self.expired_allocations(unspent)) {
             while !expired.is_empty() {
                 let (draft, result) = Arc::clone(self)
                     .execute(TransactionDraft { expired_allocations: expired, ..TransactionDraft::default() })
@@ -198,7 +198,7 @@ impl TransactionSender {
             let result = self.interpret_outcome(&draft, &body, outcome);
             if let AttemptResult::RequestFailed(position, rejection) = &result
                 && let Some(item) = draft.requests.get_mut(*position)
-                && item.use_spare_allocations(&self.client, rejection).await
+                && item.replace_spent_allocations(&self.client, rejection).await
             {
                 continue;
             }

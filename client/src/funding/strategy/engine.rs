@@ -60,7 +60,7 @@ pub(super) struct MergePolicy {
     /// The number of free positions at which merging starts.
     pub(super) free_position_count_threshold: usize,
     /// The number of largest positions that are left unmerged.
-    pub(super) unmerged_position_count: usize,
+    pub(super) positions_to_leave_unmerged: usize,
 }
 
 /// The batching, concurrency, retry and refresh settings of a strategy's background task.
@@ -110,7 +110,7 @@ struct RequestQueue {
     /// The time at which a transaction from this queue last started or finished. The first request's funds timeout
     /// starts here, so that time spent behind earlier requests does not count.
     last_progress_at: Option<Instant>,
-    /// The time at which this queue is next dispatched. It matches the queue's entry in the engine's `timers`.
+    /// The time at which this queue is next dispatched. It matches the queue's entry in the engine's `scheduled_dispatches`.
     next_dispatch_at: Option<Instant>,
 }
 
@@ -156,7 +156,7 @@ pub(super) struct Engine {
     /// The queues to dispatch again because their state has changed. All other queues are blocked or empty.
     dirty_queues: BTreeSet<QueueId>,
     /// The time at which each non-empty queue is next dispatched, unless an event triggers a dispatch earlier.
-    timers: BTreeSet<(Instant, QueueId)>,
+    scheduled_dispatches: BTreeSet<(Instant, QueueId)>,
     /// The blocked queues whose first request needs several assets. Each queue is dispatched again when any of those
     /// assets changes.
     blocked_multi_asset_queues: BTreeSet<QueueId>,
@@ -187,7 +187,7 @@ pub(super) struct Engine {
     /// The assets whose cached positions may be incomplete, for example because another process spent a position and
     /// created change. Each value is the `refresh_count` of the first holdings read that will bring the asset up to
     /// date.
-    required_refresh_by_stale_asset: BTreeMap<AssetType, u64>,
+    required_refresh_count_by_stale_asset: BTreeMap<AssetType, u64>,
     /// The error from the last read of the party's holdings, or `None` if that read succeeded.
     refresh_error: Option<Problem>,
     next_refresh_at: Instant,
@@ -218,7 +218,7 @@ impl Engine {
             funds,
             queues: BTreeMap::new(),
             dirty_queues: BTreeSet::new(),
-            timers: BTreeSet::new(),
+            scheduled_dispatches: BTreeSet::new(),
             blocked_multi_asset_queues: BTreeSet::new(),
             in_flight_attempts: FuturesUnordered::new(),
             congestion_window: CongestionWindow::new(options.batch_size_max, options.in_flight_max),
@@ -232,7 +232,7 @@ impl Engine {
             refresh_started_at: now,
             holdings_as_of: now,
             refresh_count: 0,
-            required_refresh_by_stale_asset: BTreeMap::new(),
+            required_refresh_count_by_stale_asset: BTreeMap::new(),
             refresh_error: None,
             next_refresh_at: now + options.refresh_interval,
             has_skipped_refresh: false,

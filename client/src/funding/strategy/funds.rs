@@ -19,7 +19,7 @@ use crate::transaction::total::Total;
 
 /// An input is picked at random from at most this number of an asset's largest free positions. The number is high
 /// enough that processes sharing a key rarely pick the same position.
-const RANDOM_CANDIDATES_MAX: usize = 8;
+const RANDOM_INPUT_CANDIDATES_MAX: usize = 8;
 
 /// The totals of a party's positions in one asset. A sum beyond the range of [`Quantity`] is capped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -250,11 +250,11 @@ impl Funds {
 
     pub(super) fn mark_unused_by_other_processes(&mut self, asset: &AssetType) {
         self.funds_by_asset.entry(*asset).and_modify(|asset_funds| asset_funds.is_used_by_other_process = false);
-        self.reclaim_smallest_parked_positions(asset, usize::MAX);
+        self.reclaim_smallest_left_for_others(asset, usize::MAX);
     }
 
     /// Frees and returns up to `count` of the smallest positions that were left for other processes with the same key.
-    pub(super) fn reclaim_smallest_parked_positions(&mut self, asset: &AssetType, count: usize) -> Vec<LiveOutput> {
+    pub(super) fn reclaim_smallest_left_for_others(&mut self, asset: &AssetType, count: usize) -> Vec<LiveOutput> {
         let positions: Vec<LiveOutput> = self.positions_left_for_other_processes(asset).take(count).copied().collect();
         positions.iter().for_each(|position| self.insert(position));
         positions
@@ -442,7 +442,7 @@ impl Funds {
         let largest = quantity_of(self.free_positions(asset).next_back()?).minor_units();
         let class = |output: &&LiveOutput| quantity_of(output).minor_units() > largest / 2;
         let candidates: Vec<&LiveOutput> =
-            self.free_positions(asset).rev().take_while(class).take(RANDOM_CANDIDATES_MAX).collect();
+            self.free_positions(asset).rev().take_while(class).take(RANDOM_INPUT_CANDIDATES_MAX).collect();
         let index = next_u64(entropy) % u64::try_from(candidates.len().max(1)).unwrap_or(1);
         candidates.get(usize::try_from(index).unwrap_or_default()).copied().copied()
     }

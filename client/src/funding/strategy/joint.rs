@@ -100,7 +100,7 @@ struct JointSwap {
     batch_size_max: usize,
     /// The pending results of earlier transactions for this swap that failed because of unauthorised signatures. Those
     /// transactions may still commit, because they can be signed again until they expire.
-    abandoned_attempts: Vec<Shared<BoxFuture<'static, Result<Settled, Unsettled>>>>,
+    unresolved_earlier_attempts: Vec<Shared<BoxFuture<'static, Result<Settled, Unsettled>>>>,
     reply: ResultSender,
     permit: OwnedSemaphorePermit,
 }
@@ -156,7 +156,7 @@ impl JointSwaps {
                     arrived_at,
                     retry_count: 0,
                     batch_size_max: batch_max,
-                    abandoned_attempts: Vec::new(),
+                    unresolved_earlier_attempts: Vec::new(),
                     reply,
                     permit,
                 });
@@ -196,12 +196,12 @@ impl JointSwapParties {
     /// Fails a swap, after waiting for the outcomes of its earlier transactions. If one of them commits, reports the
     /// swap as settled instead.
     fn fail_swap(self: &Arc<Self>, mut swap: JointSwap, party: Option<Party>, mut reason: Unsettled) {
-        if swap.abandoned_attempts.is_empty() {
+        if swap.unresolved_earlier_attempts.is_empty() {
             return self.fail_swap_now(swap, party, reason);
         }
         let parties = Arc::clone(self);
         drop(seams::tasks::spawn(async move {
-            while let Some(earlier) = swap.abandoned_attempts.pop() {
+            while let Some(earlier) = swap.unresolved_earlier_attempts.pop() {
                 match earlier.await {
                     Ok(settled) => return SwapBatch { parties, swaps: vec![swap] }.respond_settled(&settled, None),
                     Err(Unsettled::Rejected(_)) => {}

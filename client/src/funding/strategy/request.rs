@@ -19,7 +19,7 @@ use super::outbox::PendingResultDelivery;
 use super::reservation::{FundsReservation, ReservationRequest};
 use crate::connection::client::{Client, IdempotencyKeys};
 use crate::connection::rebuild::REBUILDS_MAX;
-use crate::funding::legs::{allocations_to_settle, replace_allocations, required_funds, unfunded_legs};
+use crate::funding::legs::{allocations_to_settle, replace_spent_allocations, required_funds, unfunded_legs};
 use crate::transaction::builder::TransactionBuilder;
 pub use crate::transaction::faults::Unsettled;
 
@@ -488,12 +488,12 @@ impl PendingRequest {
 
     /// Switches to spare allocations if the rejection shows that a selected allocation is spent or unknown. Returns
     /// whether it switched.
-    pub(super) async fn use_spare_allocations(&mut self, client: &Client, rejection: &Rejection) -> bool {
+    pub(super) async fn replace_spent_allocations(&mut self, client: &Client, rejection: &Rejection) -> bool {
         let (Request::Settle(proposal), 1..) = (&mut self.request, self.allocation_replacements_left) else {
             return false;
         };
         self.allocation_replacements_left -= 1;
-        replace_allocations(client, &proposal.terms, &mut proposal.allocations, rejection).await
+        replace_spent_allocations(client, &proposal.terms, &mut proposal.allocations, rejection).await
     }
 
     /// Completes the request with a failure or an unknown outcome. If an earlier execution of the same request caused

@@ -18,13 +18,13 @@ pub(super) type RequiredFunds = Vec<(AssetType, Quantity)>;
 #[derive(Debug)]
 pub(super) struct ReservationRequest {
     pub(super) funds_per_swap: Vec<RequiredFunds>,
-    pub(super) claim_mode: ClaimMode,
+    pub(super) sizing: ReservationSizing,
     pub(super) reply: oneshot::Sender<Result<FundsReservation, Unsettled>>,
 }
 
 /// Limits how much of a party's funds the `shards` strategy may lock for one reservation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ClaimMode {
+pub(super) enum ReservationSizing {
     /// Reserves the same positions that the strategy would select for an ordinary payment, however large they are.
     Unrestricted,
     /// Reserves one whole position if enough of the party's other funds remain available. Otherwise reserves only the

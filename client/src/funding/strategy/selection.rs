@@ -485,7 +485,7 @@ impl SizedPositionPool {
             (count, paid) = (1, required_amount);
         }
         let split_outputs =
-            self.plan_refill_positions(funds, &asset, &claim, saturating_difference(total_quantity(&claim), paid));
+            self.plan_pool_refill_outputs(funds, &asset, &claim, saturating_difference(total_quantity(&claim), paid));
         Ok(Selection { request_count: count, inputs: claim, split_outputs, grants: Vec::new() })
     }
 
@@ -512,7 +512,7 @@ impl SizedPositionPool {
 
     /// Returns the new positions to split from `change` to bring the pool towards its target count. Any leftover change
     /// stays in one position.
-    fn plan_refill_positions(
+    fn plan_pool_refill_outputs(
         &self,
         funds: &Funds,
         asset: &AssetType,
@@ -545,7 +545,7 @@ impl SizedPositionPool {
             return None;
         }
         let claim = self.positions_to_rebalance(funds, asset, inputs_max);
-        let split_outputs = self.plan_refill_positions(funds, asset, &claim, total_quantity(&claim));
+        let split_outputs = self.plan_pool_refill_outputs(funds, asset, &claim, total_quantity(&claim));
         let threshold = (self.target_position_count / 8).max(1);
         let surplus = claim.len() > 1 + threshold;
         (surplus || split_outputs.len() >= threshold).then_some(Selection {

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::attempt::TransactionSender;
 use super::outbox::PendingResultDelivery;
 use super::request::{Kept, PendingRequest, ResultSender, Settled, Settlement, Unsettled};
-use super::reservation::{ClaimMode, FundsReservation, RequiredFunds, ReservationRequest};
+use super::reservation::{FundsReservation, RequiredFunds, ReservationRequest, ReservationSizing};
 use crate::funding::legs::required_funds;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::context::Context;
@@ -121,7 +121,7 @@ pub struct OpenOffer {
 
 impl Swapper {
     /// Limits the funds that each swap reserves, so that a slow counterparty cannot block the party's other requests.
-    /// See [`ClaimMode`].
+    /// See [`ReservationSizing`].
     pub(crate) fn with_limited_reserved_funds(self) -> Self {
         Self { should_limit_reserved_funds: true, ..self }
     }
@@ -254,9 +254,9 @@ impl Swapper {
             self.should_limit_reserved_funds,
             saturating::millis(validity) <= saturating::millis(DEFAULT_OFFER_VALIDITY) + CLOCK_SKEW_MS_MAX,
         ) {
-            (false, _) => ClaimMode::Unrestricted,
-            (true, true) => ClaimMode::WholePosition,
-            (true, false) => ClaimMode::ExactAmount,
+            (false, _) => ReservationSizing::Unrestricted,
+            (true, true) => ReservationSizing::WholePosition,
+            (true, false) => ReservationSizing::ExactAmount,
         };
         let fault = match self
             .request_reservation(terms, vec![self.required_funds(terms)?], 2, Instant::now(), claim_mode)
@@ -279,7 +279,7 @@ impl Swapper {
         parties: usize,
         arrived_at: Instant,
     ) -> Result<FundsReservation, Unsettled> {
-        self.request_reservation(first, swaps, parties, arrived_at, ClaimMode::Unrestricted).await
+        self.request_reservation(first, swaps, parties, arrived_at, ReservationSizing::Unrestricted).await
     }
 
     /// Reserves the funds for a payment that the caller submits itself.
@@ -294,14 +294,14 @@ impl Swapper {
         swaps: Vec<RequiredFunds>,
         parties: usize,
         arrived_at: Instant,
-        claim: ClaimMode,
+        claim: ReservationSizing,
     ) -> Result<FundsReservation, Unsettled> {
         let (reply, reservation) = oneshot::channel();
         // Ignore a send error. If the strategy's task has exited, the reply channel closes and the call returns
         // `Stopped`.
         let _sent = self.request_sender.send(PendingRequest::for_reservation(
             first.clone(),
-            ReservationRequest { funds_per_swap: swaps, claim_mode: claim, reply },
+            ReservationRequest { funds_per_swap: swaps, sizing: claim, reply },
             parties,
             arrived_at,
         ));

@@ -96,7 +96,7 @@ impl AddressBook {
     fn has_entry(&self, section: &str, name: &str, value: &Item) -> bool {
         let expected = match section {
             "parties" => {
-                self.parties_by_normalised_name.get(&normalise_entry_name(section, name)).map(|(_, party)| party)
+                self.entries_by_comparison_key.get(&normalise_entry_name(section, name)).map(|(_, party)| party)
             }
             _ => name.trim().parse().ok().and_then(|symbol| self.default_issuers_by_symbol.get(&symbol)),
         };
@@ -114,7 +114,7 @@ impl AddressBook {
         let mut present = BTreeSet::new();
         for (name, value) in table.iter() {
             let key = normalise_entry_name(section, name);
-            let is_in_book = self.parties_by_normalised_name.contains_key(&key) && section == "parties"
+            let is_in_book = self.entries_by_comparison_key.contains_key(&key) && section == "parties"
                 || self.assets().any(|asset| section == "assets" && asset.symbol.as_str() == key);
             if is_in_book && is_new(&key) && !self.has_entry(section, name, value) {
                 return Err(format!("{section}.{name} was concurrently set to a different value"));

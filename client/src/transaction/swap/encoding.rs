@@ -11,7 +11,7 @@ use super::{SwapAcceptance, SwapFault, SwapOffer};
 
 const BASE_FORMAT_VERSION: u8 = 1;
 /// The format version of an acceptance that is signed under a signing policy instead of with the founding key.
-const POLICY_FORMAT_VERSION: u8 = 2;
+const SIGNING_POLICY_FORMAT_VERSION: u8 = 2;
 /// An always invalid signature that marks a Borsh-encoded swap acceptance as containing an [`Authorization`]. The
 /// sentinel is needed because that encoding has no version field.
 const AUTHORIZATION_FORMAT_MARKER: Signature = Signature::from_bytes([0xff; 64]);
@@ -28,7 +28,7 @@ struct MessageKind {
 const OFFER_MESSAGE_KIND: MessageKind =
     MessageKind { tag: b"seriatim offer..", name: "an offer", version_max: BASE_FORMAT_VERSION };
 const ACCEPTANCE_MESSAGE_KIND: MessageKind =
-    MessageKind { tag: b"seriatim accept.", name: "an acceptance", version_max: POLICY_FORMAT_VERSION };
+    MessageKind { tag: b"seriatim accept.", name: "an acceptance", version_max: SIGNING_POLICY_FORMAT_VERSION };
 
 impl SwapOffer {
     /// Encodes the offer for delivery to the counterparty.
@@ -55,7 +55,7 @@ impl SwapAcceptance {
                 ACCEPTANCE_MESSAGE_KIND.encode(BASE_FORMAT_VERSION, &(&self.body, signature))
             }
             Authorization::Policy { id, signatures } => {
-                ACCEPTANCE_MESSAGE_KIND.encode(POLICY_FORMAT_VERSION, &(&self.body, id, signatures))
+                ACCEPTANCE_MESSAGE_KIND.encode(SIGNING_POLICY_FORMAT_VERSION, &(&self.body, id, signatures))
             }
         }
     }

@@ -4,12 +4,12 @@ use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
 use unicode_security::{GeneralSecurityProfile, skeleton};
 
-/// The placeholder in [`HOMOGLYPHS`] for a script that has no matching letter.
+/// The placeholder in [`LATIN_CYRILLIC_GREEK_HOMOGLYPHS`] for a script that has no matching letter.
 const NO_HOMOGLYPH: char = '\0';
 
 /// Letters that look the same. Each row has the Latin, Cyrillic and Greek letter, in that order.
 #[rustfmt::skip]
-const HOMOGLYPHS: [[char; 3]; 39] = [
+const LATIN_CYRILLIC_GREEK_HOMOGLYPHS: [[char; 3]; 39] = [
     ['A', '\u{410}', '\u{391}'], ['B', '\u{412}', '\u{392}'], ['C', '\u{421}', '\u{3f9}'],
     ['E', '\u{415}', '\u{395}'], ['H', '\u{41d}', '\u{397}'], ['I', '\u{406}', '\u{399}'],
     ['J', '\u{408}', '\u{37f}'], ['K', '\u{41a}', '\u{39a}'], ['M', '\u{41c}', '\u{39c}'],
@@ -29,14 +29,16 @@ const HOMOGLYPHS: [[char; 3]; 39] = [
 /// If the text is unambiguously Cyrillic or Greek, that script is tried first, so that a Russian sentence is unchanged.
 pub(super) fn unify_homoglyphs(text: &str) -> String {
     let mut letters: Vec<char> = text.nfd().collect();
-    let is_only_in = |script, letter| (0..3).all(|other| homoglyph_in(other, letter).is_some() == (other == script));
+    let is_only_in =
+        |script, letter| (0..3).all(|other| homoglyph_in_script(other, letter).is_some() == (other == script));
     let only_script = |letter| (0..3).find(|script| is_only_in(*script, letter));
     let preferred_script = (1..3).find(|script| letters.iter().any(|letter| is_only_in(*script, *letter)));
     for word in
-        letters.split_mut(|character| unicode_script_index(*character).is_none() && !is_combining_mark(*character))
+        letters.split_mut(|character| homoglyph_script_index(*character).is_none() && !is_combining_mark(*character))
     {
         let has_all = |script: usize, fits: fn(char) -> bool| {
-            word.iter().all(|letter| is_combining_mark(*letter) || homoglyph_in(script, *letter).is_some_and(fits))
+            word.iter()
+                .all(|letter| is_combining_mark(*letter) || homoglyph_in_script(script, *letter).is_some_and(fits))
         };
         let common = preferred_script.filter(|script| has_all(*script, is_common_cyrillic_or_greek));
         let common = common.or_else(|| (0..3).find(|script| has_all(*script, |_| true)));
@@ -45,11 +47,11 @@ pub(super) fn unify_homoglyphs(text: &str) -> String {
         for letter in word {
             current_script = only_script(*letter).or(current_script);
             let nearby = current_script
-                .and_then(|script| homoglyph_in(script, *letter))
+                .and_then(|script| homoglyph_in_script(script, *letter))
                 .filter(|homoglyph| is_common_cyrillic_or_greek(*homoglyph));
-            let first_homoglyph = || (0..3).find_map(|script| homoglyph_in(script, *letter));
+            let first_homoglyph = || (0..3).find_map(|script| homoglyph_in_script(script, *letter));
             *letter = common
-                .and_then(|script| homoglyph_in(script, *letter))
+                .and_then(|script| homoglyph_in_script(script, *letter))
                 .or(nearby)
                 .or_else(first_homoglyph)
                 .unwrap_or(*letter);
@@ -65,7 +67,7 @@ const fn is_common_cyrillic_or_greek(letter: char) -> bool {
 }
 
 /// Finds a rare or Armenian letter that imitates a Latin letter or digit in a word that otherwise reads as Latin.
-pub(super) fn find_latin_imitation(text: &str) -> Option<char> {
+pub(super) fn find_latin_lookalike(text: &str) -> Option<char> {
     let imitates = |letter: &char| {
         let is_armenian = matches!(letter, '\u{531}'..='\u{586}');
         let is_rare = !letter.identifier_allowed() && [*letter].into_iter().nfkd().eq([*letter]);
@@ -76,7 +78,7 @@ pub(super) fn find_latin_imitation(text: &str) -> Option<char> {
     };
     let words = text.split(|character: char| !character.is_alphabetic());
     words
-        .filter(|word| word.chars().all(|it| unicode_script_index(it) == Some(0) || imitates(&it)))
+        .filter(|word| word.chars().all(|it| homoglyph_script_index(it) == Some(0) || imitates(&it)))
         .flat_map(str::chars)
         .find(imitates)
 }
@@ -85,8 +87,8 @@ fn is_unambiguously_armenian(letter: char) -> bool {
     matches!(letter, '\u{531}'..='\u{586}') && !skeleton(letter.encode_utf8(&mut [0; 4])).all(|shape| shape.is_ascii())
 }
 
-/// Returns the letter's script as a column of [`HOMOGLYPHS`]: 0 for Latin, 1 for Cyrillic and 2 for Greek.
-fn unicode_script_index(letter: char) -> Option<usize> {
+/// Returns the letter's script as a column of [`LATIN_CYRILLIC_GREEK_HOMOGLYPHS`]: 0 for Latin, 1 for Cyrillic and 2 for Greek.
+fn homoglyph_script_index(letter: char) -> Option<usize> {
     match letter {
         _ if !letter.is_alphabetic() => None,
         'A'..='z' | '\u{c0}'..='\u{2af}' | '\u{1e00}'..='\u{1eff}' => Some(0),
@@ -96,8 +98,8 @@ fn unicode_script_index(letter: char) -> Option<usize> {
     }
 }
 
-fn homoglyph_in(script: usize, letter: char) -> Option<char> {
-    if unicode_script_index(letter) == Some(script) {
+fn homoglyph_in_script(script: usize, letter: char) -> Option<char> {
+    if homoglyph_script_index(letter) == Some(script) {
         return Some(letter);
     }
     // Map the Cyrillic letters palochka and straight U to the Latin `I` and `Y`. They are missing from the homoglyph
@@ -107,7 +109,7 @@ fn homoglyph_in(script: usize, letter: char) -> Option<char> {
         '\u{4ae}' => 'Y',
         other => other,
     };
-    HOMOGLYPHS
+    LATIN_CYRILLIC_GREEK_HOMOGLYPHS
         .iter()
         .find(|shape| shape.contains(&letter))?
         .get(script)

@@ -48,7 +48,7 @@ pub(super) struct AttestationResults {
 }
 
 impl AttestationResults {
-    fn is_complete(&self) -> bool {
+    fn is_fully_attested(&self) -> bool {
         self.partial_audit_summary.problems.is_empty() && self.partial_audit_summary.missing_batches == 0
     }
 }
@@ -75,7 +75,7 @@ impl Client {
             history.current_provers = self.current_provers(history.trust, options).await;
         }
         let found = check_attestations(options, last_batch, &first_list, &history);
-        if found.is_complete() || options.provers.is_empty() {
+        if found.is_fully_attested() || options.provers.is_empty() {
             return Ok(found);
         }
         let genuine = |candidates: &[Numbered]| -> BTreeSet<Hash> {
@@ -89,7 +89,7 @@ impl Client {
             self.fail_over_from(self.endpoint_cursor());
             let Ok(other_node) = self.attestations(from).await else { continue };
             let alternative = check_attestations(options, last_batch, &other_node, &history);
-            if !alternative.is_complete() || !genuine(&first_list).is_subset(&genuine(&other_node)) {
+            if !alternative.is_fully_attested() || !genuine(&first_list).is_subset(&genuine(&other_node)) {
                 continue;
             }
             // Compare only the attestation numbers that both lists cover, because an honest node may lag behind or may

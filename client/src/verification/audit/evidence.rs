@@ -29,7 +29,7 @@ pub(super) struct EvidenceReader<'a> {
     client: &'a Client,
     cross_check_nodes: Witnesses,
     /// The known number of nodes in the cluster.
-    node_count: usize,
+    cluster_node_count: usize,
     /// The number of signatures verified so far.
     pub(super) verified_signature_count: u64,
     /// The number of transactions whose signed `seen_head` field matches the replayed log, which proves that they were
@@ -109,7 +109,7 @@ impl<'a> EvidenceReader<'a> {
         Self {
             client,
             cross_check_nodes: Witnesses::new(client),
-            node_count,
+            cluster_node_count: node_count,
             verified_signature_count: 0,
             confirmed_seen_head_count: 0,
             false_responses: Vec::new(),
@@ -317,7 +317,7 @@ impl<'a> EvidenceReader<'a> {
         version: &ServedBatch,
         explanation: &str,
     ) -> Result<(), Problem> {
-        if version.endpoints.len() > 1 || (self.node_count <= 1 && !self.client.has_several_voters().await) {
+        if version.endpoints.len() > 1 || (self.cluster_node_count <= 1 && !self.client.has_several_voters().await) {
             return Ok(());
         }
         let message = format!(

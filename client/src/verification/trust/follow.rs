@@ -62,7 +62,7 @@ impl GovernedChangeChain {
             let Some(remaining) = joining.checked_sub(epochs_between) else {
                 return invalid("follows a change that is withheld");
             };
-            joining = remaining.saturating_add(count_admitted_nodes(change));
+            joining = remaining.saturating_add(count_added_voters(change));
             previous = Some(change);
         }
         let last_change =
@@ -89,7 +89,7 @@ impl GovernedChangeChain {
 }
 
 /// Returns the number of nodes that a configuration change adds to the permitted voters.
-fn count_admitted_nodes(change: &GovernedChange) -> u64 {
+fn count_added_voters(change: &GovernedChange) -> u64 {
     change.after.voters.keys().filter(|node| !change.before.voters.contains_key(node)).map(|_| 1).sum()
 }
 
@@ -267,7 +267,7 @@ impl Trust {
                     .filter(|it| it.retiring_change_hash.is_none() || it.last_epoch <= restored_head.epoch);
                 retired_before_restore.for_each(|it| it.limit_trust_to(LedgerExtent::from_head(&restored_head)));
                 self.restores.push(ApprovedRestore {
-                    batch: restored_head.batch,
+                    last_surviving_batch: restored_head.batch,
                     epoch: restored_head.epoch,
                     approved_at: change.prepared_at,
                 });
@@ -315,7 +315,7 @@ fn keys_retired_by(change: &GovernedChange) -> Vec<RetiredKeys> {
         keys_trusted_until(
             continuing_nodes,
             after.provers.clone(),
-            change.epoch.saturating_add(count_admitted_nodes(change)),
+            change.epoch.saturating_add(count_added_voters(change)),
         )
     });
     let replaced_keys = nodes_or_provers_differ(&before, &after)

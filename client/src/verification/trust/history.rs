@@ -67,10 +67,10 @@ pub enum HeadComparison {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize)]
 pub(super) struct ApprovedRestore {
     /// The last batch that survived the restore.
-    pub(super) batch: u64,
+    pub(super) last_surviving_batch: u64,
     pub(super) epoch: u64,
     /// The time at which the governors approved the restore. Heads do not record their incarnation, so this time
-    /// identifies discarded heads: they have a batch number above `batch` and an earlier log time.
+    /// identifies discarded heads: they have a batch number above `last_surviving_batch` and an earlier log time.
     pub(super) approved_at: LogTime,
 }
 
@@ -175,7 +175,7 @@ impl Trust {
             // Cap the approval time at the newest head's log time, because the governor's clock may be ahead of the
             // ledger's clock.
             let predates_approval = head.log_time < restore.approved_at.min(newest.log_time);
-            head.batch > restore.batch && (head.epoch <= restore.epoch || predates_approval)
+            head.batch > restore.last_surviving_batch && (head.epoch <= restore.epoch || predates_approval)
         };
         let is_lost = self.restores.iter().any(is_after) || self.past_conflicts.iter().any(|it| it.known.head == *head);
         if is_lost && head != newest { Err(TrustFault::Lost { batch: head.batch }) } else { Ok(()) }
@@ -189,7 +189,7 @@ impl Trust {
         let is_explained = |past: &HeadConflict| {
             self.restores
                 .iter()
-                .any(|it| past.known.head.batch > it.batch && past.known.head.log_time <= it.approved_at)
+                .any(|it| past.known.head.batch > it.last_surviving_batch && past.known.head.log_time <= it.approved_at)
         };
         self.past_conflicts
             .iter()

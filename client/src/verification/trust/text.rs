@@ -169,7 +169,7 @@ fn parse_value<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, Str
 impl TrustToml {
     fn from_trust(trust: &Trust) -> Self {
         let restore = |it: &ApprovedRestore| ApprovedRestoreToml {
-            batch: it.batch,
+            batch: it.last_surviving_batch,
             epoch: it.epoch,
             approved_at_ms: it.approved_at.unix_millis(),
         };
@@ -193,7 +193,7 @@ impl TrustToml {
 
     fn to_trust(&self) -> Result<Trust, String> {
         let restore = |it: &ApprovedRestoreToml| ApprovedRestore {
-            batch: it.batch,
+            last_surviving_batch: it.batch,
             epoch: it.epoch,
             approved_at: LogTime::from_unix_millis(it.approved_at_ms),
         };

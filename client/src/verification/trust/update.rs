@@ -108,7 +108,8 @@ impl Trust {
     /// If no node responds, the nodes disagree, or the fingerprint differs.
     #[compiled_once]
     pub async fn fetch(client: &Client, expected: Option<Fingerprint>) -> Result<Self, TrustFault> {
-        let (trust, (), _warnings) = select_newest_result(client, |node| Self::fetch_from_node(node, expected)).await?;
+        let (trust, (), _warnings) =
+            query_nodes_for_newest_trust(client, |node| Self::fetch_from_node(node, expected)).await?;
         Ok(trust)
     }
 
@@ -154,7 +155,7 @@ impl Trust {
     /// recorded.
     #[compiled_once]
     pub async fn update(&mut self, client: &Client, acceptance: Acceptance) -> Result<TrustUpdate, TrustFault> {
-        match select_newest_result(client, |node| self.update_from_node(node, acceptance)).await {
+        match query_nodes_for_newest_trust(client, |node| self.update_from_node(node, acceptance)).await {
             Ok((updated, mut update, warnings)) => {
                 *self = updated;
                 update.warnings.extend(warnings);
@@ -416,7 +417,7 @@ async fn check_log_consistency(node: &Client, known: &Head, newest: &Head) -> Re
 
 /// Queries every reachable node, and selects the valid result with the newest head. Also returns warnings about the
 /// other nodes.
-async fn select_newest_result<T, F>(
+async fn query_nodes_for_newest_trust<T, F>(
     client: &Client,
     query: impl Fn(Client) -> F,
 ) -> Result<(Trust, T, Vec<String>), TrustFault>

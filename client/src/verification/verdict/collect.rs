@@ -98,7 +98,7 @@ impl Client {
         let mut proofs = vec![self.transaction_proof(&last).await?];
         let mut earlier_transactions: BTreeSet<_> =
             open_allocations.iter().map(|output| output.origin.transaction).chain(known_transaction).collect();
-        earlier_transactions.extend(proofs.iter().flat_map(|proof| allocation_origins(proof, terms)));
+        earlier_transactions.extend(proofs.iter().flat_map(|proof| allocation_creating_transactions(proof, terms)));
         earlier_transactions.remove(&last);
         for transaction in earlier_transactions {
             match self.transaction_proof(&transaction).await {
@@ -131,7 +131,7 @@ impl Client {
 
 /// Finds the allocations of `terms` among the inputs of the proved transaction, and returns the ids of the transactions
 /// that created them.
-fn allocation_origins(proof: &TransactionProof, terms: TermsId) -> Vec<TransactionId> {
+fn allocation_creating_transactions(proof: &TransactionProof, terms: TermsId) -> Vec<TransactionId> {
     let intent = ReceivedTransaction::decode(&proof.transaction).map(|it| it.into_transaction().body.intent);
     let Ok(Intent::Movements(movements)) = intent else { return Vec::new() };
     let is_locked = |contract: &Contract| matches!(contract, Contract::Allocation(locked) if locked.terms == terms);

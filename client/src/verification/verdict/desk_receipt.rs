@@ -133,7 +133,7 @@ fn merge_earlier_proposals(
 #[derive(Default)]
 struct UnverifiedClaims {
     /// The party names that the desk uses but that the local address book does not contain.
-    parties_by_name: BTreeMap<String, Party>,
+    unknown_parties_by_name: BTreeMap<String, Party>,
     claims: Vec<String>,
     /// The statements in a desk's receipt that no signed data could ever prove, such as that funds are still locked.
     /// [`VerifiedFile::unproved_claims`] omits them.
@@ -155,7 +155,7 @@ impl UnverifiedClaims {
 
     fn into_descriptions(self) -> Vec<String> {
         let names = self
-            .parties_by_name
+            .unknown_parties_by_name
             .iter()
             .map(|(name, party)| format!("that \"{}\" is {}", truncate_for_display(name), party.address()));
         names.chain(self.claims).map(|claim| describe_claim(&claim)).collect()
@@ -394,12 +394,15 @@ impl DeskClaimChecker<'_> {
         }
         // Refuse a name that is used for two parties, or a party with two names, because a desk gives each party
         // exactly one name.
-        let is_inconsistent =
-            self.unverified_claims.parties_by_name.iter().any(|(name, named)| (name == text) != (*named == party));
+        let is_inconsistent = self
+            .unverified_claims
+            .unknown_parties_by_name
+            .iter()
+            .any(|(name, named)| (name == text) != (*named == party));
         if is_inconsistent || AddressBook::valid_name(text).is_err() {
             return Err(differs());
         }
-        self.unverified_claims.parties_by_name.insert(text.to_owned(), party);
+        self.unverified_claims.unknown_parties_by_name.insert(text.to_owned(), party);
         Ok(())
     }
 

@@ -35,7 +35,7 @@ pub(super) fn check_json_matches(path: &str, claimed: &Value, signed: &Value) ->
             claimed: format!("a list of {}", claimed.len()),
             signed: format!("a list of {}", signed.len()),
         }),
-        (Value::String(claimed), Value::String(signed)) if is_same_identifier(path, claimed, signed) => Ok(()),
+        (Value::String(claimed), Value::String(signed)) if is_same_hex_identifier(path, claimed, signed) => Ok(()),
         _ if claimed == signed => Ok(()),
         _ => Err(contradiction_error(path, claimed, signed)),
     }
@@ -43,7 +43,7 @@ pub(super) fn check_json_matches(path: &str, claimed: &Value, signed: &Value) ->
 
 /// Returns whether two hexadecimal identifiers are equal, ignoring case. References are excluded, because they are
 /// case-sensitive even if they look hexadecimal.
-fn is_same_identifier(path: &str, claimed: &str, signed: &str) -> bool {
+fn is_same_hex_identifier(path: &str, claimed: &str, signed: &str) -> bool {
     let is_identifier = signed.len() >= 64 && signed.bytes().all(|digit| digit.is_ascii_hexdigit());
     is_identifier && !path.ends_with("reference") && claimed.eq_ignore_ascii_case(signed)
 }

@@ -96,7 +96,7 @@ async fn a_failed_swap_reports_the_responsible_party_and_does_not_affect_other_s
             (fixture.purchase(0, 1, 2 * INITIAL_BALANCE, 1), vec![], Some((400, Some(a)))),
             (fixture.purchase(0, 1, 1, 2 * INITIAL_BALANCE), vec![], Some((400, Some(b)))),
             (small(), vec![(a, reference("same")), (a, reference("same"))], Some((127, None))),
-            (small(), vec![(c, reference("stranger"))], Some((127, None))),
+            (small(), vec![(c, reference("unrelated"))], Some((127, None))),
             (fixture.purchase(0, 2, 1, 1), vec![], Some((405, None))),
             (fixture.purchase(0, 1, 0, 1), vec![], Some((109, None))),
             (small(), vec![], None),

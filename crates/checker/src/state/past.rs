@@ -22,13 +22,13 @@ impl ReplayState {
         self.roots_by_log_size
             .retain(|size, (_, batch)| *batch >= retention.first_batch() || *size == Sequence::default());
         if self.transaction_ids.len() > self.row_count_after_compaction.saturating_mul(2) {
-            self.compact_before(self.first_retained_log_position);
+            self.compact_history_before(self.first_retained_log_position);
         }
     }
 
     /// Compacts the in-memory tables by dropping the history before the log position `first`. Unspent outputs and the
     /// retained records of settled terms and notes are preserved.
-    fn compact_before(&mut self, first: Sequence) {
+    fn compact_history_before(&mut self, first: Sequence) {
         let mut settlers: Vec<u32> = self.transaction_rows_by_settled_terms.values().copied().collect();
         settlers.retain(|row| self.settling_transaction_if_retained(*row).is_some());
         settlers.sort_unstable();
@@ -140,7 +140,7 @@ impl ReplayState {
         }
         self.transaction_rows_by_settled_terms.clear();
         self.roots_by_log_size.retain(|size, _| *size == Sequence::default());
-        self.compact_before(self.batch_first_log_position);
+        self.compact_history_before(self.batch_first_log_position);
         let resident_rows = self.row_count();
         if let Some(link) = &mut self.archive {
             (link.row_count_after_last_flush, link.flush_count) = (resident_rows, link.flush_count.saturating_add(1));

@@ -86,7 +86,7 @@ fn a_forged_signature_and_an_unknown_prover_are_rejected() {
     let mut impersonated = links[0].clone();
     impersonated.prover = key("two").party();
     assert_eq!(impersonated.verify_signature(&trusted_provers()), Err(AttestationFault::Signature));
-    let (untrusted_chain, _) = attestation_chain(&history, "stranger");
+    let (untrusted_chain, _) = attestation_chain(&history, "untrusted");
     assert!(matches!(
         untrusted_chain[0].verify_signature(&trusted_provers()),
         Err(AttestationFault::Untrusted(_))
@@ -317,7 +317,7 @@ fn version_1_and_inconclusive_attestations_do_not_cover_signatures() {
     let undecided = Findings { verdict: Verdict::Inconclusive("too hard".to_owned()), ..new.clone() };
     // Simulate an old prover that did not verify signatures and therefore attested a forged transaction.
     let mut forged = chunks[0].entries[0].received.transaction().clone();
-    forged.signatures[0] = key("thief").sign_transaction(&forged.body);
+    forged.signatures[0] = key("attacker").sign_transaction(&forged.body);
     chunks[0].entries[0].received = forged.into();
     let old =
         Findings { versions: Versions { checker: 1, ..new.versions.clone() }, ..findings(&chunks, Attestation::NONE) };

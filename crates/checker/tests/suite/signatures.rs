@@ -66,7 +66,7 @@ fn one_forgery_among_thousands_is_found_in_its_own_batch_only() {
     // Put the forgery in the first and then in the last verification batch.
     for index in [1, 4_199] {
         let mut transactions = honest.clone();
-        transactions[index] = signed_issuance(index.try_into().unwrap(), "thief");
+        transactions[index] = signed_issuance(index.try_into().unwrap(), "attacker");
         let prechecked: Vec<_> =
             precheck_batches(&unvalidated_batch_records(&transactions, 300)).into_iter().map(Result::unwrap).collect();
         for (batch, prechecked) in prechecked.iter().enumerate() {

@@ -24,9 +24,9 @@ const TOTAL_TO_RESERVED_CONNECTIONS_RATIO: usize = 4;
 /// remain available for calls.
 pub const SUBSCRIPTIONS_PER_CONNECTION_MAX: u32 = 1_000;
 /// How long a new connection is safe from eviction: enough for a TLS handshake between continents.
-const HANDSHAKE_GRACE_PERIOD: Duration = Duration::from_secs(1);
+const EVICTION_GRACE_AFTER_ACCEPT: Duration = Duration::from_secs(1);
 /// How long a connection is safe from eviction after a response, whose last bytes may still be buffered.
-const RESPONSE_GRACE_PERIOD: Duration = Duration::from_millis(100);
+const EVICTION_GRACE_AFTER_RESPONSE: Duration = Duration::from_millis(100);
 
 pub(crate) static REFUSED_CONNECTIONS: IncidentCounter = IncidentCounter::new();
 pub(crate) static EVICTED_CONNECTIONS: IncidentCounter = IncidentCounter::new();
@@ -103,7 +103,7 @@ impl ConnectionTable {
             address,
             in_flight_request_count: 0,
             subscription_count: 0,
-            earliest_eviction_at: now + HANDSHAKE_GRACE_PERIOD,
+            earliest_eviction_at: now + EVICTION_GRACE_AFTER_ACCEPT,
             close_signal: Arc::clone(&close_signal),
         };
         open.usage_by_id.insert(id, usage);
@@ -195,7 +195,7 @@ impl Drop for RequestPermit {
         if let Some(usage) = self.connection.table.lock_connections().usage_by_id.get_mut(&self.connection.id) {
             usage.in_flight_request_count -= 1;
             usage.subscription_count -= u32::from(self.is_subscription);
-            usage.earliest_eviction_at = Instant::now() + RESPONSE_GRACE_PERIOD;
+            usage.earliest_eviction_at = Instant::now() + EVICTION_GRACE_AFTER_RESPONSE;
         }
     }
 }
@@ -237,7 +237,7 @@ mod tests {
         let connections = [2, 1, 1].map(|host| table.admit(test_address(host)).unwrap());
         let _busy = connections[1].handle.begin_request();
         assert!(table.admit(test_address(1)).is_none());
-        tokio::time::advance(HANDSHAKE_GRACE_PERIOD).await;
+        tokio::time::advance(EVICTION_GRACE_AFTER_ACCEPT).await;
         assert!(table.admit(test_address(1)).is_some());
         let context = Context::from_waker(std::task::Waker::noop());
         assert_eq!(connections.each_ref().map(|it| it.poll_closed(&context)), [false, false, true]);

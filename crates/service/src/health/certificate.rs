@@ -23,9 +23,12 @@ pub(super) fn check_expiry(
         };
         format!("{problem}; the files are reloaded without a restart")
     };
-    report.add_not_ready("certificate_expired", expiry.filter(|at| *at < now).map(|at| describe("expired", at)));
+    report.add_not_ready_condition(
+        "certificate_expired",
+        expiry.filter(|at| *at < now).map(|at| describe("expired", at)),
+    );
     let upcoming_expiry = expiry.filter(|at| (now..now + EXPIRY_WARNING_PERIOD).contains(at));
-    report.add_warning("certificate_expiring", upcoming_expiry.map(|at| describe("expires", at)));
+    report.add_warning_condition("certificate_expiring", upcoming_expiry.map(|at| describe("expires", at)));
 }
 
 #[cfg(test)]

@@ -87,9 +87,9 @@ impl DiskProbe {
         let hung = hung.map(|(directory, _)| {
             format!("a write to {} has not finished within {PROBE_TIMEOUT:?}. Check the disk", directory.display())
         });
-        report.add_not_ready("disk_full", findings.disk_full_message.clone());
-        report.add_not_ready("disk_unwritable", hung.or_else(|| findings.unwritable_message.clone()));
-        report.add_warning("disk_low", findings.low_space_message.clone());
+        report.add_not_ready_condition("disk_full", findings.disk_full_message.clone());
+        report.add_not_ready_condition("disk_unwritable", hung.or_else(|| findings.unwritable_message.clone()));
+        report.add_warning_condition("disk_low", findings.low_space_message.clone());
     }
 
     fn probe_directories(&self, root: &Path, subdirectories: &[&str]) {

@@ -47,18 +47,18 @@ impl ProcessHealth {
             let total = dropped_log_line_counter().total();
             format!("log lines were dropped ({total} so far) because standard error does not accept them. Check the log collector")
         });
-        report.add_warning("log_lines_dropped", dropped_lines_message);
+        report.add_warning_condition("log_lines_dropped", dropped_lines_message);
         let connection_limit_message =
             (REFUSED_CONNECTIONS.has_recent_incident() || REFUSED_SUBSCRIPTIONS.has_recent_incident()).then(|| {
                 "connections or subscriptions were refused because too many are open. Close unused ones, or raise the \
              limit on open files"
                     .to_owned()
             });
-        report.add_warning("connection_limit", connection_limit_message);
+        report.add_warning_condition("connection_limit", connection_limit_message);
         let lookups = tls::lookup_problems().join("; ");
         let advice =
             "The last known addresses stay in use. Check the name servers in /etc/resolv.conf and the DNS records";
-        report.add_warning("slow_name_lookup", (!lookups.is_empty()).then(|| format!("{lookups}. {advice}")));
+        report.add_warning_condition("slow_name_lookup", (!lookups.is_empty()).then(|| format!("{lookups}. {advice}")));
         report
     }
 

@@ -40,13 +40,13 @@ pub struct HealthReport(Vec<(&'static str, Severity, Option<String>)>);
 impl HealthReport {
     /// Adds a health condition that fails the readiness probe while active. The condition is active if `message` is
     /// `Some`.
-    pub fn add_not_ready(&mut self, name: &'static str, message: Option<String>) {
+    pub fn add_not_ready_condition(&mut self, name: &'static str, message: Option<String>) {
         self.0.push((name, Severity::NotReady, message));
     }
 
     /// Adds a health condition that raises a warning without affecting readiness. The condition is active if `message`
     /// is `Some`.
-    pub fn add_warning(&mut self, name: &'static str, message: Option<String>) {
+    pub fn add_warning_condition(&mut self, name: &'static str, message: Option<String>) {
         self.0.push((name, Severity::Warning, message));
     }
 
@@ -58,13 +58,13 @@ impl HealthReport {
     }
 
     /// Returns the active conditions that make the readiness probe fail.
-    pub fn blocking_conditions(&self) -> impl Iterator<Item = HealthCondition<'_>> {
+    pub fn active_not_ready_conditions(&self) -> impl Iterator<Item = HealthCondition<'_>> {
         self.active_conditions().filter(|condition| condition.severity == Severity::NotReady)
     }
 
     /// Whether the process can serve.
     pub fn is_ready(&self) -> bool {
-        self.blocking_conditions().next().is_none()
+        self.active_not_ready_conditions().next().is_none()
     }
 
     /// Every checked condition, and whether it is active.
@@ -80,10 +80,10 @@ mod tests {
     #[test]
     fn only_an_active_not_ready_condition_fails_readiness() {
         let mut report = HealthReport::default();
-        report.add_not_ready("inactive", None);
-        report.add_warning("warned", Some("look".to_owned()));
+        report.add_not_ready_condition("inactive", None);
+        report.add_warning_condition("warned", Some("look".to_owned()));
         assert!(report.is_ready());
-        report.add_not_ready("broken", Some("fix".to_owned()));
+        report.add_not_ready_condition("broken", Some("fix".to_owned()));
         assert!(!report.is_ready());
         assert_eq!(
             report.active_conditions().map(|condition| condition.name).collect::<Vec<_>>(),

@@ -14,9 +14,9 @@ pub(super) struct ProcessMetrics {
     role: &'static str,
     spans: SpanMetrics,
     /// When the certificate expires, in Unix time; zero if connections are not secured.
-    certificate_expiry: Duration,
+    certificate_expiry_since_unix_epoch: Duration,
     /// The numbers of successful and of failed certificate reloads.
-    certificate_reload_counts: (u64, u64),
+    certificate_reloads_ok_and_failed: (u64, u64),
 }
 
 impl ProcessMetrics {
@@ -26,8 +26,8 @@ impl ProcessMetrics {
         Self {
             role,
             spans: span_metrics(),
-            certificate_expiry: expires.unwrap_or_default(),
-            certificate_reload_counts: identity.map(Identity::reloads).unwrap_or_default(),
+            certificate_expiry_since_unix_epoch: expires.unwrap_or_default(),
+            certificate_reloads_ok_and_failed: identity.map(Identity::reloads).unwrap_or_default(),
         }
     }
 }
@@ -46,8 +46,8 @@ impl Metrics for ProcessMetrics {
         writer.counters("trace_spans", help, &span_outcomes)?;
 
         let help = "Earliest expiry in this process's certificate chain, including the CA, in Unix time; 0 if connections are not secured";
-        writer.seconds_gauge("certificate_expiry_timestamp", help, self.certificate_expiry)?;
-        let (used, refused) = self.certificate_reload_counts;
+        writer.seconds_gauge("certificate_expiry_timestamp", help, self.certificate_expiry_since_unix_epoch)?;
+        let (used, refused) = self.certificate_reloads_ok_and_failed;
         let results = [("used", used), ("refused", refused)];
         let results = results.map(|(result, value)| (vec![("result", result.to_owned())], value));
         writer.counters(

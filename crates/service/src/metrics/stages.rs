@@ -15,7 +15,10 @@ pub(super) fn write_stage_metrics(writer: &mut MetricsWriter<'_>) -> fmt::Result
         let labels = vec![("stage", stage.name().to_owned())];
         let stage_threads = || threads.iter().filter(|thread| thread.stage == *stage);
         cpu.push((labels.clone(), stage.cpu_time() + stage_threads().map(|thread| thread.cpu_time).sum::<Duration>()));
-        wait.push((labels, stage.wait_time() + stage_threads().map(|thread| thread.cpu_wait).sum::<Duration>()));
+        wait.push((
+            labels,
+            stage.wait_time() + stage_threads().map(|thread| thread.run_queue_wait_time).sum::<Duration>(),
+        ));
     }
     writer.seconds_counters("pipeline_cpu", "CPU time by pipeline stage", &cpu)?;
     let help =
@@ -27,7 +30,7 @@ struct BackgroundThreadTimes {
     stage: Stage,
     cpu_time: Duration,
     /// Time spent waiting for a CPU.
-    cpu_wait: Duration,
+    run_queue_wait_time: Duration,
 }
 
 /// Reads the CPU and wait times of RocksDB's background threads from the kernel, because those threads run no
@@ -41,10 +44,10 @@ fn read_rocksdb_thread_times() -> Vec<BackgroundThreadTimes> {
         };
         if let Ok(times) = thread.schedstat() {
             let (cpu, cpu_wait) = (Duration::from_nanos(times.sum_exec_runtime), Duration::from_nanos(times.run_delay));
-            return Some(BackgroundThreadTimes { stage, cpu_time: cpu, cpu_wait });
+            return Some(BackgroundThreadTimes { stage, cpu_time: cpu, run_queue_wait_time: cpu_wait });
         }
         let cpu = Duration::from_millis((stat.utime + stat.stime) * 1_000 / procfs::ticks_per_second());
-        Some(BackgroundThreadTimes { stage, cpu_time: cpu, cpu_wait: Duration::ZERO })
+        Some(BackgroundThreadTimes { stage, cpu_time: cpu, run_queue_wait_time: Duration::ZERO })
     };
     Process::myself().and_then(|process| process.tasks()).into_iter().flatten().flatten().filter_map(read).collect()
 }

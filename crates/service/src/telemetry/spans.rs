@@ -123,7 +123,7 @@ pub fn init_traces(role: &str) {
     let counters = Arc::new(SpanCounters::default());
     let provider = SdkTracerProvider::builder()
         .with_resource(build_resource(role))
-        .with_span_processor(BoundedProcessor::new(exporter, &counters))
+        .with_span_processor(BoundedSpanProcessor::new(exporter, &counters))
         .build();
     global::set_text_map_propagator(TraceContextPropagator::new());
     global::set_tracer_provider(provider.clone());
@@ -190,20 +190,20 @@ pub fn shut_down_traces() {
 /// Wraps OpenTelemetry's queue to count dropped spans. That queue does not report drops, so this wrapper enforces the
 /// capacity itself.
 #[derive(Debug)]
-struct BoundedProcessor {
+struct BoundedSpanProcessor {
     batch_processor: BatchSpanProcessor,
     queue_capacity: usize,
     is_shut_down: AtomicBool,
     counters: Arc<SpanCounters>,
 }
 
-impl BoundedProcessor {
+impl BoundedSpanProcessor {
     fn new(exporter: opentelemetry_otlp::SpanExporter, counters: &Arc<SpanCounters>) -> Self {
         let queued_max = env_var(QUEUE_CAPACITY_VARIABLE)
             .and_then(|value| value.parse().ok())
             .filter(|max| *max > 0)
             .unwrap_or(QUEUE_CAPACITY_DEFAULT);
-        let exporter = CountingExporter { exporter, counters: Arc::clone(counters) };
+        let exporter = CountingSpanExporter { exporter, counters: Arc::clone(counters) };
         let config = BatchConfigBuilder::default().with_max_queue_size(queued_max).build();
         let queue = BatchSpanProcessor::builder(exporter).with_batch_config(config).build();
         Self {
@@ -225,7 +225,7 @@ impl BoundedProcessor {
     }
 }
 
-impl SpanProcessor for BoundedProcessor {
+impl SpanProcessor for BoundedSpanProcessor {
     fn on_start(&self, span: &mut Span, context: &Context) {
         self.batch_processor.on_start(span, context);
     }
@@ -254,12 +254,12 @@ impl SpanProcessor for BoundedProcessor {
 
 /// Wraps the exporter to count sent and failed spans, and to release their queue capacity.
 #[derive(Debug)]
-struct CountingExporter {
+struct CountingSpanExporter {
     exporter: opentelemetry_otlp::SpanExporter,
     counters: Arc<SpanCounters>,
 }
 
-impl SpanExporter for CountingExporter {
+impl SpanExporter for CountingSpanExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let count = batch.len();
         let export_result = self.exporter.export(batch).await;

@@ -1,7 +1,7 @@
 //! Keeps the log filters of earlier releases working. A log target is a module path, and some modules have moved.
 
 /// The former and current paths of modules that log. Add an entry when you move such a module.
-const MOVED_MODULES: &[(&str, &str)] = &[
+const FORMER_AND_CURRENT_MODULE_PATHS: &[(&str, &str)] = &[
     ("attester", "prover::attester"),
     ("attester::judge", "prover::attester::batch_checker"),
     ("backup::known", "backup::loss_detection"),
@@ -53,7 +53,9 @@ pub(super) fn expand_moved_targets(directives: &str) -> String {
 }
 
 fn retarget_directive(directive: &str) -> Option<String> {
-    let matches = MOVED_MODULES.iter().filter_map(|(former, current)| Some((current, directive.strip_prefix(former)?)));
+    let matches = FORMER_AND_CURRENT_MODULE_PATHS
+        .iter()
+        .filter_map(|(former, current)| Some((current, directive.strip_prefix(former)?)));
     let (current, rest) = matches
         .filter(|(_, rest)| rest.is_empty() || rest.starts_with([':', '=', '[']))
         .min_by_key(|(_, rest)| rest.len())?;

@@ -36,7 +36,7 @@ const SAVED_SHARD_BYTES_PER_NEW_ID_BYTE: usize = 2;
 const BITMAP_WORDS_PER_RECORD_MAX: usize = 2 << 20;
 
 /// A hash that identifies the tables' contents, used to chain journal records.
-type TablesHash = [u8; 32];
+type TableContentsHash = [u8; 32];
 
 #[derive(BorshSerialize, BorshDeserialize)]
 struct JournalRecord {
@@ -44,8 +44,8 @@ struct JournalRecord {
     file_number: u64,
     /// The number of the next shard to write to this journal file in round-robin order.
     next_shard_to_save: u16,
-    tables_hash_before: TablesHash,
-    tables_hash_after: TablesHash,
+    tables_hash_before: TableContentsHash,
+    tables_hash_after: TableContentsHash,
     added_fingerprints: Vec<Fingerprint>,
     /// Saved shards, as (shard number, spare capacity, words). The shards already contain `added_fingerprints`.
     shard_snapshots: Vec<(u16, usize, Vec<u64>)>,
@@ -57,7 +57,7 @@ pub(super) struct Journal {
     file_number: u64,
     next_shard_to_save: u16,
     write_offset: u64,
-    tables_hash: TablesHash,
+    tables_hash: TableContentsHash,
 }
 
 impl Journal {
@@ -95,7 +95,7 @@ impl Journal {
     /// records, and later flushes save all shards again.
     pub(super) fn append(&mut self, kv: &dyn KvStore, filter: &KeyBloomFilter, ids: Vec<Fingerprint>) {
         if self.try_append(kv, filter, ids).is_err() {
-            self.tables_hash = TablesHash::default();
+            self.tables_hash = TableContentsHash::default();
             for number in 0..SHARD_COUNT {
                 filter.read_lock_shard(number).iter().for_each(|shard| shard.is_saved.store(false, Ordering::Relaxed));
             }
@@ -179,7 +179,7 @@ impl JournalRecord {
 /// Returns a hash that changes whenever ids are added to the tables. It covers the ledger metadata row, which includes
 /// the head, and the row of the first retained batch. In all releases, every write that adds ids changes one of these
 /// rows.
-fn tables_hash(kv: &dyn KvStore) -> Result<TablesHash, StorageFault> {
+fn tables_hash(kv: &dyn KvStore) -> Result<TableContentsHash, StorageFault> {
     let [core, pruned] =
         [tables::CORE_METADATA_KEY, retained_references::FIRST_RETAINED_BATCH_KEY].map(|key| kv.get(Table::Meta, key));
     Ok(tagged_hash(FORMAT_TAG, &[&core?.unwrap_or_default(), &pruned?.unwrap_or_default()]))

@@ -22,7 +22,7 @@ type CacheSegment = HashMap<Party, Option<Arc<PolicyState>>>;
 pub(crate) struct PolicyIndex {
     /// The checksum of each party's current state, so that a row cannot vanish or change unnoticed while the node runs.
     policy_checksums_by_party: HashMap<Party, Checksum>,
-    has_overflowed: bool,
+    has_unindexed_parties: bool,
     /// The cached policy states in two segments, newer first. When the newer segment is full, it replaces the older
     /// segment.
     cache: RwLock<[CacheSegment; 2]>,
@@ -40,7 +40,7 @@ impl PolicyIndex {
         {
             self.policy_checksums_by_party.insert(party, checksum(row));
         } else {
-            self.has_overflowed = true;
+            self.has_unindexed_parties = true;
         }
         for segment in self.cache.get_mut() {
             segment.remove(&party);
@@ -50,7 +50,7 @@ impl PolicyIndex {
     /// Returns whether the party may have a signing policy. False positives occur once the index has overflowed, but
     /// false negatives never do.
     pub(super) fn may_have_policy(&self, party: &Party) -> bool {
-        self.has_overflowed || self.policy_checksums_by_party.contains_key(party)
+        self.has_unindexed_parties || self.policy_checksums_by_party.contains_key(party)
     }
 
     /// Returns whether `row` matches the checksum of the party's current state. Always true for a party that is not

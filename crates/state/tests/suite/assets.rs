@@ -110,12 +110,12 @@ fn the_ledger_permanently_records_whether_an_asset_was_used_before_its_descripti
         ("prune upgrade describe issue", Some(false)),
     ] {
         let mut replica = run_steps(steps);
-        let record = replica.state().asset_record(&asset()).unwrap();
+        let record = replica.state().asset_description_status(&asset()).unwrap();
         assert_eq!(record.was_used_before_description, expected, "{steps}");
         replica.crash_and_recover();
-        assert_eq!(replica.state().asset_record(&asset()).unwrap(), record, "{steps}, after a crash");
+        assert_eq!(replica.state().asset_description_status(&asset()).unwrap(), record, "{steps}, after a crash");
 
         let (_directory, restored) = restore_snapshot(&*replica.state().snapshot().unwrap());
-        assert_eq!(restored.asset_record(&asset()).unwrap(), record, "{steps}, from a snapshot");
+        assert_eq!(restored.asset_description_status(&asset()).unwrap(), record, "{steps}, from a snapshot");
     }
 }

@@ -111,7 +111,7 @@ fn attestations_are_stored_in_order_and_survive_flushes_crashes_and_snapshots() 
         assert_eq!(all.iter().map(|(number, _)| *number).collect::<Vec<_>>(), (1..=9).collect::<Vec<_>>());
         let page = state.encoded_attestation_page(4, 2).unwrap();
         assert_eq!(page.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [4, 5]);
-        let status = state.proof_status();
+        let status = state.proof_progress();
         assert_eq!(
             (status.attestation_count, status.attested_through_batch, status.required_prover_count),
             (9, newest, 2)
@@ -175,7 +175,7 @@ fn an_attestation_that_does_not_continue_a_configured_provers_chain_is_refused()
     assert!(matches!(replica.attest(&sign(&ahead)), Err(AttestationRefusal::AheadOfLedger { .. })));
     assert!(matches!(replica.attest(&sign(&unlinked)), Err(AttestationRefusal::OutOfSequence { .. })));
     assert!(matches!(replica.attest(&canonical_bytes(&forged)), Err(AttestationRefusal::Invalid(_))));
-    assert_eq!(replica.state().proof_status().attestation_count, 1);
+    assert_eq!(replica.state().proof_progress().attestation_count, 1);
     assert_eq!(replica.attest(&sign(&next)), Ok(()));
     assert!(!replica.state().is_last_attestation(&first));
 }
@@ -240,7 +240,7 @@ fn a_refutation_or_a_contradicting_proof_raises_an_alarm_until_its_prover_is_rem
         let forgery = byzantine.sign(findings);
         assert_eq!(replica.attest(&forgery), Ok(()), "it is evidence");
         replica.crash_and_recover();
-        let status = replica.state().proof_status();
+        let status = replica.state().proof_progress();
         let alarm =
             |party: &Party| status.progress_by_prover[party].as_ref().and_then(|progress| progress.alarm.clone());
         assert_eq!(alarm(&key(50).party()), None);
@@ -249,7 +249,7 @@ fn a_refutation_or_a_contradicting_proof_raises_an_alarm_until_its_prover_is_rem
         let removal = ConfigurationChange::RemoveProvers(vec![key(51).party()]);
         replica.apply(LogPayload::Configure(removal));
         replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(vec![key(51).party()])));
-        let status = replica.state().proof_status();
+        let status = replica.state().proof_progress();
         assert!(status.progress_by_prover.values().flatten().all(|progress| progress.alarm.is_none()));
     }
 }
@@ -285,17 +285,17 @@ fn only_batches_proved_without_a_gap_count_as_attested() {
             let after_gap = with_gap.attest(replica.state());
             assert_eq!(replica.attest(&after_gap), Ok(()));
             replica.crash_and_recover();
-            assert_eq!(replica.state().proof_status().attested_through_batch, proved);
+            assert_eq!(replica.state().proof_progress().attested_through_batch, proved);
 
             // the other prover's proof covers the gap only while a single prover is required
             let all = without_gap.attest(replica.state());
             assert_eq!(replica.attest(&all), Ok(()));
             replica.state().flush().unwrap();
             let newest = replica.state().head().batch;
-            assert_eq!(replica.state().proof_status().attested_through_batch, newest);
+            assert_eq!(replica.state().proof_progress().attested_through_batch, newest);
             replica.apply(LogPayload::Configure(ConfigurationChange::RequireProvers(2)));
             replica.crash_and_recover();
-            assert_eq!(replica.state().proof_status().attested_through_batch, proved);
+            assert_eq!(replica.state().proof_progress().attested_through_batch, proved);
         }
     }
 }
@@ -325,7 +325,7 @@ fn attestations_of_pruned_batches_are_deleted() {
         stored.iter().map(|(_, bytes)| Attestation::try_from_slice(bytes).unwrap()).collect();
     assert_eq!(attestations[0].findings.statement.last_batch, earliest);
     assert_eq!(attestations.len() * 2, replica.rows(Table::Attestations).len());
-    assert_eq!(replica.state().proof_status().attestation_count, 100);
+    assert_eq!(replica.state().proof_progress().attestation_count, 100);
 }
 
 /// Checks that a prover can submit an attestation after a long outage, even if the attested batches have since been
@@ -428,7 +428,7 @@ fn replicas_find_the_same_contradiction_however_often_they_flush() {
     let apply_to_both = |unflushed: &mut TestReplica, flushing: &mut TestReplica, payload: LogPayload| {
         let (one, other) = (unflushed.apply(payload.clone()), flushing.apply(payload));
         assert_eq!(format!("{one:?}"), format!("{other:?}"));
-        assert_eq!(unflushed.state().proof_status(), flushing.state().proof_status());
+        assert_eq!(unflushed.state().proof_progress(), flushing.state().proof_progress());
         match one {
             EntryResult::AttestationProcessed(result) => result.unwrap(),
             EntryResult::BundleApplied { .. }

@@ -69,7 +69,7 @@ impl EvidenceFixture {
     }
 
     fn attested_batch(&self) -> u64 {
-        self.state().proof_status().attested_through_batch
+        self.state().proof_progress().attested_through_batch
     }
 
     fn earliest_evidence_batch(&self) -> u64 {
@@ -566,11 +566,11 @@ proptest! {
         let (mut ledger, mut model) = (EvidenceFixture::new(Protocol::NEWEST, &[10, 11]), ProofModel::default());
         for step in steps {
             let (before, was_overridden) = (ledger.earliest_evidence_batch(), ledger.state().may_prune_unattested_batches());
-            let had_provers = !ledger.state().proof_status().progress_by_prover.is_empty();
+            let had_provers = !ledger.state().proof_progress().progress_by_prover.is_empty();
             model.apply_step(&mut ledger, step);
             let (state, after) = (ledger.state(), ledger.earliest_evidence_batch());
             let needed = ledger.history_start_by_batch.get(&model.attested_batch(state, before)).copied().unwrap_or(1);
-            let has_provers = had_provers && !state.proof_status().progress_by_prover.is_empty();
+            let has_provers = had_provers && !state.proof_progress().progress_by_prover.is_empty();
             if was_overridden || state.may_prune_unattested_batches() {
                 prop_assert_eq!(after, state.earliest_batch());
             } else if has_provers || !model.disputed_batches.is_empty() {

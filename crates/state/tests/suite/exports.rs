@@ -8,7 +8,7 @@ use ledger::governance::GovernedChange;
 use ledger::protocol::Protocol;
 use ledger::{LogTime, ReferenceTarget, Unlock};
 use proptest::prelude::*;
-use state::{ChunkEntry, FlushThresholds, LedgerState, StateExport, StateFault, StateHashes, StatePart};
+use state::{ChunkLengthAndHash, FlushThresholds, LedgerState, StateExport, StateFault, StateHashes, StatePart};
 use storage::{KvStore, Table, WriteOptions};
 
 use crate::attestations::TestProver;
@@ -45,7 +45,7 @@ pub(crate) fn import(state: &LedgerState, export: &StateExport, parts: &[StatePa
     for part in parts {
         for (number, entry) in export.chunks(*part).unwrap().iter().enumerate() {
             let chunk = export.chunk(*part, number)?.unwrap();
-            assert_eq!(ChunkEntry::from_chunk(&chunk), *entry);
+            assert_eq!(ChunkLengthAndHash::from_chunk(&chunk), *entry);
             import.add_chunk(*part, &chunk)?;
         }
     }

@@ -83,8 +83,8 @@ impl KvStore for FaultyKv {
     fn write(&self, write_options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
         self.check_writes()?;
         while self.extra_write_pause_count.load(Ordering::Relaxed) > 0 {
-            (write_options.pause_between_chunks)(WriteProgress {
-                chunk_duration: Duration::from_secs(3_600),
+            (write_options.pause_between_write_batches)(WriteProgress {
+                write_batch_duration: Duration::from_secs(3_600),
                 written_bytes: 1 << 40,
             });
             self.extra_write_pause_count.fetch_sub(1, Ordering::Relaxed);

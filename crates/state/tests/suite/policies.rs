@@ -70,7 +70,7 @@ fn assert_policies_match(state: &LedgerState, table: &PolicyTable, records: &[Po
     let counts = [table.states_by_party.len(), records.len(), pending].map(|count| u64::try_from(count).unwrap());
     assert_eq!(
         ([summary.party_count, summary.change_count, summary.pending_recovery_count], summary.recovery_clock),
-        (counts, table.clock)
+        (counts, table.recovery_clock)
     );
     for party in (0..4).map(|number| key(number).party()) {
         let party_records: Vec<_> =
@@ -97,7 +97,7 @@ proptest! {
     ) {
         let (mut replica, redone) = (policy_replica(), TestReplica::new());
         let (mut table, mut records) = (PolicyTable::default(), Vec::new());
-        table.clock.log_time = replica.state().head().log_time;
+        table.recovery_clock.log_time = replica.state().head().log_time;
         table.apply_batch(replica.now(), &[]);
         replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(10_000))));
         apply_missing_batches(redone.state(), replica.state());
@@ -107,7 +107,7 @@ proptest! {
                 let current = table.states_by_party.get(&key(party).party()).map(Arc::as_ref);
                 let (signed, sequence) = (signed_policy_change(party, current, kind), Sequence::new(records.len().try_into().unwrap()));
                 changes.push(signed.clone());
-                if let Ok(state) = PolicyState::after(current, &signed, sequence, table.clock.advanced_to(log_time)) {
+                if let Ok(state) = PolicyState::after(current, &signed, sequence, table.recovery_clock.advanced_to(log_time)) {
                     records.push(PolicyRecord { sequence, log_time, signed_change: signed, state });
                     table.apply_batch(log_time, &records);
                 }

@@ -162,7 +162,7 @@ fn check_pruned(replica: &TestReplica, retained: &[(u64, OutcomeRecord)]) {
         assert_eq!(known.id(), *terms);
         assert!(retained.iter().any(|record| (record.sequence, record.transaction) == (*sequence, by)));
         let name = TransactionId::from_bytes(*terms.as_bytes());
-        assert_eq!(state.transaction(&name).unwrap(), None, "terms are no transaction");
+        assert_eq!(state.transaction_batch_and_index(&name).unwrap(), None, "terms are no transaction");
     }
     let first = retained.first().map_or(u64::MAX, |record| record.sequence.get());
     assert!(replica.rows(Table::Spent).iter().all(|(key, _)| key[..8] >= first.to_be_bytes()[..]));

@@ -55,11 +55,11 @@ fn a_transaction_commits_during_every_read_of_a_query() {
         &|| state.batch_output_changes(batch).unwrap().is_some(),
         &|| state.batch_bytes(batch).unwrap().is_some(),
         &|| state.batch_containing(Sequence::new(5)).unwrap() == Some(batch - 1),
-        &|| state.transaction(&issue(5, 1, 100).id()).unwrap().unwrap().1 == 5,
+        &|| state.transaction_batch_and_index(&issue(5, 1, 100).id()).unwrap().unwrap().1 == 5,
         &|| state.settling_transaction_id(&terms).unwrap().is_some(),
         &|| state.holdings(&key(1).party(), None, 90).unwrap().outputs.len() == 90,
         &|| state.proposals(&key(1).party(), None, 10).unwrap().proposals.is_empty(),
-        &|| state.asset_record(&asset()).unwrap().was_used_before_description == Some(true),
+        &|| state.asset_description_status(&asset()).unwrap().was_used_before_description == Some(true),
         &|| state.encoded_attestation_page(1, 10).unwrap().is_empty(),
         &|| state.attestations_for_batch(batch).unwrap().is_empty(),
     ];

@@ -49,10 +49,10 @@ const CURRENT_DATABASE_FILE: &str = "CURRENT_LEDGER";
 const DATABASE_DIRECTORY_PREFIX: &str = "ledger-";
 const SNAPSHOTS_DIRECTORY: &str = "snapshots";
 
-/// The size of the chunks into which a large write is split, in bytes. The write then needs memory for only one chunk,
-/// and can pause between chunks.
-const WRITE_CHUNK_BYTES: usize = 1 << 20;
-/// The key of a marker row in the `Meta` table, which exists only while a multi-chunk write is in progress.
+/// The size of the write batches into which a large write is split, in bytes. The write then needs memory for only one write batch,
+/// and can pause between write batches.
+const WRITE_BATCH_BYTES: usize = 1 << 20;
+/// The key of a marker row in the `Meta` table, which exists only while a write of several write batches is in progress.
 ///
 /// If the row is found at startup, only part of a write reached the disk. That can happen because RocksDB always
 /// flushes when it recovers from a full disk, and the process may die before the next `sync`.
@@ -116,21 +116,21 @@ struct RocksInner {
     directory: LockedDirectory,
 }
 
-/// Buffers the changes of one write, and passes them to RocksDB's memtables in chunks.
+/// Buffers the changes of one write, and passes them to RocksDB's memtables in write batches.
 struct RocksChanges<'a> {
     database: &'a LedgerDatabase,
     /// The column family of each table, in the order of [`Table::ALL`].
     column_families: [&'a ColumnFamily; Table::ALL.len()],
     batch: WriteBatch,
     buffered_bytes: usize,
-    /// The size, in bytes, at which the buffered rows are written to RocksDB as one chunk.
-    chunk_bytes_max: usize,
-    chunk_started_at: Instant,
-    has_multiple_chunks: bool,
+    /// The size, in bytes, at which the buffered rows are written to RocksDB as one write batch.
+    write_batch_bytes_max: usize,
+    write_batch_started_at: Instant,
+    has_multiple_write_batches: bool,
     /// Size of all keys and values so far, in bytes.
     written_bytes: usize,
     no_wal_options: rocksdb::WriteOptions,
-    pause_between_chunks: &'a dyn Fn(WriteProgress),
+    pause_between_write_batches: &'a dyn Fn(WriteProgress),
     /// The result of the write so far. After the first error, no further rows are written.
     write_result: Result<(), StorageFault>,
 }
@@ -209,21 +209,20 @@ impl KvStore for RocksKv {
     fn write(&self, write_options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
         self.inner.sticky_write_fault.check()?;
         let database = self.inner.database();
-        // Split the write into chunks only if it cannot fill the memtables. The chunks then reach the disk atomically,
+        // Split the write into write batches only if it cannot fill the memtables. The write batches then reach the disk atomically,
         // because nothing is flushed before the next `sync`.
-        let is_chunked =
-            write_options.estimated_bytes.saturating_mul(2) <= self.inner.options.memtable_capacity_bytes();
-        let chunk_bytes = if is_chunked { WRITE_CHUNK_BYTES } else { usize::MAX };
+        let is_split = write_options.estimated_bytes.saturating_mul(2) <= self.inner.options.memtable_capacity_bytes();
+        let write_batch_bytes_max = if is_split { WRITE_BATCH_BYTES } else { usize::MAX };
         assert!(
             !database.has_incomplete_write.swap(true, Ordering::Relaxed),
             "writes never overlap, or they would not be atomic"
         );
-        let mut changes = RocksChanges::new(&database, chunk_bytes, &write_options);
+        let mut changes = RocksChanges::new(&database, write_batch_bytes_max, &write_options);
         emit(&mut changes);
         database.compaction_rules.rate_limiter.record_ingest(
             &database.path,
             changes.written_bytes,
-            database.compaction_backlog(),
+            database.excess_level0_file_count(),
         );
         let outcome = changes.finish();
         // Clear the incomplete-write flag if the write succeeded, or if it failed because of corruption. RocksDB
@@ -271,12 +270,12 @@ impl KvStore for RocksKv {
         Ok(Box::new(RocksDetachedTables::open(Arc::clone(&self.inner), content)?))
     }
 
-    fn verify_startup_files(&self) -> Vec<String> {
+    fn startup_file_problems(&self) -> Vec<String> {
         // Hold the read lock, so that a restore cannot replace the database during the check.
         let (database, root) = (self.inner.database(), &self.inner.directory);
         let pointer = format!("{}\n", database.path.file_name().unwrap_or_default().display());
-        let mut findings = root.verify_startup_files();
-        findings.extend(directory::verify_file(&root.path().join(CURRENT_DATABASE_FILE), pointer.as_bytes()));
+        let mut findings = root.startup_file_problems();
+        findings.extend(directory::describe_file_problem(&root.path().join(CURRENT_DATABASE_FILE), pointer.as_bytes()));
         findings
     }
 
@@ -342,9 +341,9 @@ impl KvOptions {
 }
 
 impl<'a> RocksChanges<'a> {
-    fn new(database: &'a LedgerDatabase, chunk_bytes: usize, write_options: &WriteOptions<'a>) -> Self {
+    fn new(database: &'a LedgerDatabase, write_batch_bytes_max: usize, write_options: &WriteOptions<'a>) -> Self {
         let families = Table::ALL.map(|table| database.column_family(table));
-        let capacity = write_options.estimated_bytes.min(chunk_bytes);
+        let capacity = write_options.estimated_bytes.min(write_batch_bytes_max);
         let mut no_wal_options = rocksdb::WriteOptions::default();
         no_wal_options.disable_wal(true);
         // Enable insert hints, because rows arrive sorted and each is inserted next to the previous row.
@@ -354,12 +353,12 @@ impl<'a> RocksChanges<'a> {
             column_families: families,
             batch: WriteBatch::with_capacity_bytes(capacity),
             buffered_bytes: 0,
-            chunk_bytes_max: chunk_bytes,
-            chunk_started_at: Instant::now(),
-            has_multiple_chunks: false,
+            write_batch_bytes_max,
+            write_batch_started_at: Instant::now(),
+            has_multiple_write_batches: false,
             written_bytes: 0,
             no_wal_options,
-            pause_between_chunks: write_options.pause_between_chunks,
+            pause_between_write_batches: write_options.pause_between_write_batches,
             write_result: Ok(()),
         }
     }
@@ -368,26 +367,26 @@ impl<'a> RocksChanges<'a> {
     /// is written first, because growing it would copy its contents.
     fn reserve_row_space(&mut self, row_bytes: usize) {
         let bytes = row_bytes + ROW_OVERHEAD_BYTES;
-        if self.buffered_bytes > 0 && self.buffered_bytes + bytes > self.chunk_bytes_max {
-            if !std::mem::replace(&mut self.has_multiple_chunks, true) {
+        if self.buffered_bytes > 0 && self.buffered_bytes + bytes > self.write_batch_bytes_max {
+            if !std::mem::replace(&mut self.has_multiple_write_batches, true) {
                 self.batch.put_cf(self.column_family(Table::Meta), INCOMPLETE_WRITE_KEY, []);
             }
-            self.write_chunk(self.chunk_bytes_max);
-            (self.pause_between_chunks)(WriteProgress {
-                chunk_duration: self.chunk_started_at.elapsed(),
+            self.write_buffered_rows(self.write_batch_bytes_max);
+            (self.pause_between_write_batches)(WriteProgress {
+                write_batch_duration: self.write_batch_started_at.elapsed(),
                 written_bytes: self.written_bytes,
             });
-            self.chunk_started_at = Instant::now();
+            self.write_batch_started_at = Instant::now();
         }
         self.buffered_bytes += bytes;
         self.written_bytes += row_bytes;
     }
 
     /// Writes the buffered rows to RocksDB, and starts a new buffer with a capacity of `next_bytes`.
-    fn write_chunk(&mut self, next_bytes: usize) {
+    fn write_buffered_rows(&mut self, next_bytes: usize) {
         let batch = std::mem::replace(&mut self.batch, WriteBatch::with_capacity_bytes(next_bytes));
         self.buffered_bytes = 0;
-        // Skip this chunk if an earlier chunk failed, because a partial write must not become durable.
+        // Skip this write batch if an earlier write batch failed, because a partial write must not become durable.
         if self.write_result.is_ok() {
             self.write_result = self
                 .database
@@ -397,10 +396,10 @@ impl<'a> RocksChanges<'a> {
     }
 
     fn finish(mut self) -> Result<(), StorageFault> {
-        if self.has_multiple_chunks {
+        if self.has_multiple_write_batches {
             self.batch.delete_cf(self.column_family(Table::Meta), INCOMPLETE_WRITE_KEY);
         }
-        self.write_chunk(0);
+        self.write_buffered_rows(0);
         self.write_result
     }
 

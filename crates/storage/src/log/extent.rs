@@ -28,7 +28,7 @@ impl LogIndexRange {
 
     /// Returns the first and last index in the log, or `None` if the log is empty.
     #[must_use]
-    pub fn bounds(self) -> Option<(u64, u64)> {
+    pub fn first_and_last(self) -> Option<(u64, u64)> {
         (self.begin < self.end).then(|| (self.begin, self.end.saturating_sub(1)))
     }
 

@@ -149,8 +149,8 @@ impl SegmentLog {
     }
 
     /// Checks the small files that are read only when the log is opened. Describes each faulty file and its remedy.
-    pub fn verify_startup_files(&self) -> Vec<String> {
-        self.inner.directory.verify_startup_files()
+    pub fn startup_file_problems(&self) -> Vec<String> {
+        self.inner.directory.startup_file_problems()
     }
 }
 
@@ -170,7 +170,7 @@ impl LogEngine for SegmentLog {
     }
 
     fn index_bounds(&self) -> Result<Option<(u64, u64)>, StorageFault> {
-        Ok(self.inner.lock_durable_log().index_range.bounds())
+        Ok(self.inner.lock_durable_log().index_range.first_and_last())
     }
 
     fn meta(&self, key: MetaKey) -> Result<Option<Bytes>, StorageFault> {
@@ -307,7 +307,7 @@ impl DurableLog {
     }
 
     /// Records that the frames of a segment are durable up to this offset.
-    fn extend_segment(&mut self, number: u64, end: usize) {
+    fn set_segment_end_offset(&mut self, number: u64, end: usize) {
         self.segments_by_number.get_mut(&number).expect("the segment is open").end_offset = end;
     }
 
@@ -317,7 +317,7 @@ impl DurableLog {
             number,
             salt: RandomState::new().hash_one(number),
             previous_segment_end_offset: u64::try_from(previous_end).expect("a segment is shorter than 2^64 bytes"),
-            index_range: self.index_range.to_bytes(),
+            encoded_index_range: self.index_range.to_bytes(),
             log_metadata_pairs: self.metadata_by_key.iter().map(|(key, value)| (key.code(), value.to_vec())).collect(),
         }
     }
@@ -412,11 +412,11 @@ impl SegmentWriter {
         }
         let mut durable_log = self.log.lock_durable_log();
         durable_log.apply(self.active_segment.number(), ops(), records);
-        durable_log.extend_segment(self.active_segment.number(), self.active_segment.end_offset());
+        durable_log.set_segment_end_offset(self.active_segment.number(), self.active_segment.end_offset());
         durable_log.index_range = extent;
         let indexed_range = durable_log.record_disk_positions.range();
         let indexed_range = (!indexed_range.is_empty()).then(|| (indexed_range.start, indexed_range.end - 1));
-        assert_eq!(indexed_range, extent.bounds(), "exactly the entries of the log have positions");
+        assert_eq!(indexed_range, extent.first_and_last(), "exactly the entries of the log have positions");
         durable_log.metrics = metrics;
         drop(durable_log);
         if ops().any(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })) {
@@ -591,7 +591,7 @@ mod tests {
         // Appends are still refused after the disk recovers, because the data of the failed sync may have been lost
         // silently.
         assert_eq!(append(2, "refused", false).unwrap_err().to_string(), fault.to_string());
-        assert_eq!(shared.lock_durable_log().index_range.bounds(), Some((1, 1)));
+        assert_eq!(shared.lock_durable_log().index_range.first_and_last(), Some((1, 1)));
         drop((writer, shared));
         let log = SegmentLog::open(root.path(), b"test", LogOptions::default()).unwrap();
         assert_eq!(log.index_bounds().unwrap(), Some((1, 1)));

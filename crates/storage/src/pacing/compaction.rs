@@ -29,7 +29,7 @@ impl CompactionRateLimiter {
     /// Records a bulk write. `surplus_runs` is the number of excess sorted runs in the table whose compaction is
     /// furthest behind.
     pub(crate) fn record_ingest(&self, directory: &Path, bytes: usize, surplus_runs: u64) {
-        let has_free_space = super::has_free_space(directory);
+        let has_free_space = super::has_free_space_for_pacing(directory);
         let mut state = self.0.lock();
         let previous_ingest = state.last_ingest_at.replace(Instant::now()).filter(|_| has_free_space);
         state.bytes_per_second = previous_ingest

@@ -67,7 +67,7 @@ fn lock_files_held_open() -> MutexGuard<'static, FilesHeldOpen> {
 
 fn run_deletion_loop() {
     loop {
-        Stage::Compaction.measure(|| lock_files_held_open().scan(super::has_free_space));
+        Stage::Compaction.measure(|| lock_files_held_open().scan(super::has_free_space_for_pacing));
         let next_scan = Instant::now() + SCAN_INTERVAL;
         while Instant::now() < next_scan && Stage::Compaction.measure(|| lock_files_held_open().truncate_one_step()) {
             sleep(TRUNCATION_INTERVAL);

@@ -161,11 +161,14 @@ const LARGE_WRITE_BYTES: usize = 5_000 * 1_004;
 
 /// Writes five megabytes of rows in one call. If the store splits the write, it calls `pause` between the pieces.
 fn write_large_rows(kv: &RocksKv, pause: &dyn Fn(WriteProgress)) -> Result<(), StorageFault> {
-    kv.write(WriteOptions { estimated_bytes: LARGE_WRITE_BYTES, pause_between_chunks: pause }, &|changes| {
-        for number in 0..LARGE_ROW_COUNT {
-            changes.put(Table::Batches, &number.to_be_bytes(), &LARGE_ROW);
-        }
-    })
+    kv.write(
+        WriteOptions { estimated_bytes: LARGE_WRITE_BYTES, pause_between_write_batches: pause },
+        &|changes| {
+            for number in 0..LARGE_ROW_COUNT {
+                changes.put(Table::Batches, &number.to_be_bytes(), &LARGE_ROW);
+            }
+        },
+    )
 }
 
 fn count_large_rows(kv: &RocksKv) -> usize {

@@ -101,7 +101,7 @@ async fn both_sides_learn_the_others_role() {
         let connector = Connector::for_node_connections(identity);
         let mut stream = connect(&connector, "localhost", address.port()).await.unwrap();
         assert_eq!(read_client_role(&mut stream).await, format!("{expected:?}"));
-        assert_eq!(connector.server_role(), Some(Role::Node(3)));
+        assert_eq!(connector.last_server_role(), Some(Role::Node(3)));
     }
 }
 

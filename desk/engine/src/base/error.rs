@@ -12,7 +12,7 @@ use proto::problem::{Effect, ErrorFamily, MESSAGE_BYTES_MAX, codes, find_catalog
 use proto::{Problem, ProblemKind};
 
 /// The resource kind that an error response reports when an amount is refused because it needs approval.
-pub const APPROVAL_RESOURCE: &str = "approval";
+pub const APPROVAL_RESOURCE_KIND: &str = "approval";
 
 /// The reason why an instruction, a line or a file failed. The operation had no effect unless
 /// [`Self::is_outcome_unknown`] returns `true`. A `String` payload is the detail message.
@@ -99,13 +99,13 @@ impl EngineError {
 
     /// Whether the ledger rejected a signature because its key has been rotated out. The desk verifies signatures
     /// itself, so `SignatureInvalid` (error 126) can have no other cause.
-    pub(crate) fn is_retired_key(&self) -> bool {
+    pub(crate) fn is_retired_key_rejection(&self) -> bool {
         matches!(self, Self::Rejected(rejection) if matches!(**rejection, Rejection::SignatureInvalid { .. }))
     }
 
     /// Whether the error depends on ledger state, in which case a concurrent request may already have performed the
     /// same operation.
-    pub(crate) fn is_conflict(&self) -> bool {
+    pub(crate) fn is_ledger_state_conflict(&self) -> bool {
         match self {
             Self::Rejected(rejection) => depends_on_ledger_state(rejection),
             Self::TransactionNotSent(reason) => {
@@ -286,7 +286,7 @@ mod tests {
             (Unsettled::Stopped.into(), false),
             (EngineError::NoKey(String::new()), false),
         ] {
-            assert_eq!(error.is_conflict(), is_conflict, "{error}");
+            assert_eq!(error.is_ledger_state_conflict(), is_conflict, "{error}");
         }
     }
 }

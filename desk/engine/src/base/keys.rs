@@ -39,5 +39,5 @@ pub trait KeyService: Send + Sync + Debug + 'static {
     /// # Errors
     /// Returns [`DeskFault::InUse`] if another process has created a key with this name since startup, or another error
     /// if the key cannot be stored.
-    fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault>;
+    fn create_key(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault>;
 }

@@ -22,7 +22,7 @@ pub struct RecentActivity(Mutex<ActivityWindow>);
 struct ActivityWindow {
     /// The most recent ledger head that the desk has received.
     head: Option<Head>,
-    samples: BTreeMap<u64, ActivitySample>,
+    samples_by_second: BTreeMap<u64, ActivitySample>,
     /// The total number of settlements since the desk started.
     settlement_count: u64,
     /// The last batch whose settlements were counted. This prevents double counting when the follower reads a batch
@@ -93,7 +93,7 @@ impl RecentActivity {
     pub fn samples_before(&self, now: LogTime) -> Vec<ActivitySample> {
         let (window, now) = (self.0.lock(), now.unix_millis() / 1_000);
         (now.saturating_sub(ACTIVITY_WINDOW_SECONDS)..now)
-            .map(|second| window.samples.get(&second).cloned().unwrap_or_default())
+            .map(|second| window.samples_by_second.get(&second).cloned().unwrap_or_default())
             .collect()
     }
 }
@@ -101,9 +101,13 @@ impl RecentActivity {
 impl ActivityWindow {
     fn sample_at(&mut self, time: LogTime) -> &mut ActivitySample {
         let second = time.unix_millis() / 1_000;
-        while self.samples.first_key_value().is_some_and(|(first, _)| first + ACTIVITY_WINDOW_SECONDS < second) {
-            self.samples.pop_first();
+        while self
+            .samples_by_second
+            .first_key_value()
+            .is_some_and(|(first, _)| first + ACTIVITY_WINDOW_SECONDS < second)
+        {
+            self.samples_by_second.pop_first();
         }
-        self.samples.entry(second).or_default()
+        self.samples_by_second.entry(second).or_default()
     }
 }

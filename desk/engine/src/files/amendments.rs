@@ -20,7 +20,7 @@ pub(super) const SCHEMA_SQL: &str = "
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct OptionalRowFields {
     common_reference: Option<SettlementReference>,
-    date: Option<SettlementDate>,
+    settlement_date: Option<SettlementDate>,
     last_settlement_date: Option<SettlementDate>,
     priority: Option<u8>,
 }
@@ -37,12 +37,12 @@ pub(super) struct MergedOptionalFields {
 impl OptionalRowFields {
     pub(super) fn from_terms(terms: FileLineTerms) -> Self {
         let FileLineTerms { common_reference, date, last_settlement_date: last_day, priority, .. } = terms;
-        Self { common_reference, date, last_settlement_date: last_day, priority }
+        Self { common_reference, settlement_date: date, last_settlement_date: last_day, priority }
     }
 
     /// Returns `terms` with its omitted fields filled in from `self`.
     pub(super) fn fill_missing(&self, terms: FileLineTerms) -> FileLineTerms {
-        let Self { common_reference, date, last_settlement_date: last_day, priority } =
+        let Self { common_reference, settlement_date: date, last_settlement_date: last_day, priority } =
             Self::from_terms(terms.clone()).with_fallback(self.clone());
         FileLineTerms { common_reference, date, last_settlement_date: last_day, priority, ..terms }
     }
@@ -50,7 +50,7 @@ impl OptionalRowFields {
     fn with_fallback(self, earlier: Self) -> Self {
         Self {
             common_reference: self.common_reference.or(earlier.common_reference),
-            date: self.date.or(earlier.date),
+            settlement_date: self.settlement_date.or(earlier.settlement_date),
             last_settlement_date: self.last_settlement_date.or(earlier.last_settlement_date),
             priority: self.priority.or(earlier.priority),
         }
@@ -64,7 +64,7 @@ impl FileIndex {
         line: &PlannedLine,
         options: &OptionalRowFields,
     ) -> rusqlite::Result<()> {
-        let is_amendment = line.queued_terms.is_amendment;
+        let is_amendment = line.queueing_options.is_amendment;
         let merged_fields =
             options.clone().with_fallback(self.load_optional_fields(line, is_amendment)?.unwrap_or_default());
         for (name, party) in line.affected_references() {

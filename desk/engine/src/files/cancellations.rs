@@ -107,7 +107,7 @@ impl FileSession {
         let (party, legs) = (name.party, self.instructed_legs(name, keys).await?);
         keys.additional_identifiers
             .iter()
-            .try_for_each(|further| self.check_name_matches_legs(&legs, party, further))?;
+            .try_for_each(|further| self.check_identifier_matches_legs(&legs, party, further))?;
         let Some(stated) = keys.cancellation_target.as_deref().filter(|_| !legs.is_empty()) else { return Ok(()) };
         let differs = |field| {
             Err(Problem::bad_request(field, "differs from the instruction with this TxId: correct the request").into())

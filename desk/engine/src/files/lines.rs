@@ -43,7 +43,7 @@ const LINES_IN_FLIGHT_MAX: u16 = 4_096;
 const LINES_PER_READ: usize = 256;
 /// The maximum number of recent settlements to search when checking whether a message's trade exists under a different
 /// reference. Equals one page of journal search results.
-const COMPARED_SETTLEMENTS_MAX: usize = 10_000;
+const NEAR_MATCH_SETTLEMENTS_MAX: usize = 10_000;
 
 /// A request to execute a trade file: the caller and the execution options.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ pub(super) struct FileSession {
     index: Arc<seams::sync::Mutex<FileIndex>>,
 }
 
-type StartedLine = Result<JoinHandle<(PlannedLine, LineReport)>, Problem>;
+type LineTask = Result<JoinHandle<(PlannedLine, LineReport)>, Problem>;
 
 /// Executes the lines of trade files.
 #[derive(Debug)]
@@ -135,7 +135,8 @@ impl LineRunner {
     ) -> Result<(BoxStream<'static, Result<LineReport, Problem>>, bool), Problem> {
         let (disk, path, lines_to_count) = (Arc::clone(self.spool.disk()), self.spool.scratch_path(), source.lines()?);
         let count = move || {
-            FileIndex::open(&*disk, &path).and_then(|index| Ok((index.count_references(lines_to_count)?, index)))
+            FileIndex::open(&*disk, &path)
+                .and_then(|index| Ok((index.scan_references_and_properties(lines_to_count)?, index)))
         };
         let (properties, index) = self.spool.disk().run(count).await??;
         let index = Arc::new(index.into());
@@ -165,7 +166,7 @@ impl LineRunner {
                 (if queue { QueueMode::RequestedBySender } else { QueueMode::ForApproval }, true);
         }
         let session = Arc::new(session);
-        if properties.has_repeated_references || properties.has_messages {
+        if properties.has_repeated_references || properties.has_iso_messages {
             Box::pin(session.index_related_lines(source.lines()?)).await?;
         }
         let (started, in_flight) = mpsc::channel(usize::from(LINES_IN_FLIGHT_MAX));
@@ -226,8 +227,8 @@ impl FileSession {
     async fn index_related_lines(&self, mut lines: FileLines<SpoolReader>) -> Result<(), Problem> {
         let zone = self.runner.instruction_service.time_zone();
         let statuses_to_index = [
-            (SettlementStatus::Open, self.properties.has_messages),
-            (SettlementStatus::Settled, self.properties.has_receipts),
+            (SettlementStatus::Open, self.properties.has_iso_messages),
+            (SettlementStatus::Settled, self.properties.has_receive_instructions),
         ];
         for (status, _) in statuses_to_index.into_iter().filter(|(_, is_needed)| *is_needed) {
             let filter = SettlementFilter {
@@ -238,7 +239,7 @@ impl FileSession {
             let search = JournalSearch {
                 filter,
                 newest_first: true,
-                limit: COMPARED_SETTLEMENTS_MAX,
+                limit: NEAR_MATCH_SETTLEMENTS_MAX,
                 ..JournalSearch::default()
             };
             let found = self.runner.journal.search(search).await?.records;
@@ -287,7 +288,7 @@ impl FileSession {
             for (line, names) in &mut planned_lines {
                 if !names.is_empty() {
                     line.related_lines = index.related_lines(line)?;
-                    line.last_amendment_line = if has_amendments { index.last_amendment(line)? } else { None };
+                    line.last_amendment_line = if has_amendments { index.last_amendment_line(line)? } else { None };
                 }
                 if line.last_amendment_line == Some(line.line_number) {
                     line.merged_optional_fields = index.merged_optional_fields(line)?;
@@ -314,11 +315,7 @@ impl FileSession {
 
     /// Applies a file's holds, cancellations, amendments and new instructions to the instruction queue, before any line
     /// is reported. Stops early if the report receiver is dropped.
-    async fn apply_lines_to_queue(
-        &self,
-        source: &LineSource,
-        started: &mpsc::Sender<StartedLine>,
-    ) -> Result<(), Problem> {
+    async fn apply_lines_to_queue(&self, source: &LineSource, started: &mpsc::Sender<LineTask>) -> Result<(), Problem> {
         if self.queue_mode == QueueMode::Immediate || self.dry_run {
             return Ok(());
         }
@@ -341,7 +338,7 @@ impl FileSession {
     async fn start_lines(
         self: &Arc<Self>,
         mut lines: FileLines<SpoolReader>,
-        started: &mpsc::Sender<StartedLine>,
+        started: &mpsc::Sender<LineTask>,
     ) -> Result<(), Problem> {
         let (permits, mut stage) =
             (Arc::new(Semaphore::new(usize::from(LINES_IN_FLIGHT_MAX))), LineExecutionStage::Transfer);
@@ -392,7 +389,7 @@ impl FileSession {
 
     /// Waits for a line's report. A line that had insufficient funds is retried, because all earlier lines have now
     /// finished and may have supplied the funds.
-    async fn finish_line(&self, started: StartedLine, has_settled: bool) -> Result<LineReport, Problem> {
+    async fn finish_line(&self, started: LineTask, has_settled: bool) -> Result<LineReport, Problem> {
         let (line, report) =
             started?.await.map_err(|join_error| Problem::new(ProblemKind::Internal, join_error.to_string()))?;
         let had_insufficient_funds = matches!(report.error, Some(EngineError::InsufficientFunds(_)))

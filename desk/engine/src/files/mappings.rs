@@ -16,7 +16,7 @@ use crate::base::disk::DeskDisk;
 use crate::base::error::{EngineError, report_storage_failure};
 
 /// The reserved mapping name that disables all saved column mappings, including one that matches the file's header.
-pub(super) const NO_MAPPING: &str = "none";
+pub(super) const NO_MAPPING_NAME: &str = "none";
 const NAME_BYTES_MAX: usize = 64;
 /// The maximum size of the mappings file, which is enough for a few thousand mappings.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
@@ -85,7 +85,7 @@ impl SavedMapping {
         let name = name.trim().to_ascii_lowercase();
         let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-            && name != NO_MAPPING;
+            && name != NO_MAPPING_NAME;
         let reason = "must be 1 to 64 letters from a to z, digits, `-` or `_`, and not `none`";
         if is_valid { Ok(name) } else { Err(Problem::bad_request(field, reason)) }
     }

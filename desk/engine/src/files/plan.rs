@@ -32,7 +32,7 @@ pub(super) struct LinePlan {
     /// The payments that the line specifies, if any.
     pub(super) legs: Vec<Leg>,
     /// The references that the line consumes.
-    pub(super) references: Vec<(Party, SettlementReference)>,
+    pub(super) consumed_references: Vec<(Party, SettlementReference)>,
 }
 
 #[derive(Debug)]
@@ -176,7 +176,12 @@ impl LinePlanner {
                 let party = self.names.resolve_party("party", &party.unwrap_or_default())?;
                 self.check_acts_for(caller, &party)?;
                 let description = format!("cancels the instruction {}", required_reference()?.plain());
-                Ok(LinePlan { description, action: LineAction::Cancel(party), legs: vec![], references: vec![] })
+                Ok(LinePlan {
+                    description,
+                    action: LineAction::Cancel(party),
+                    legs: vec![],
+                    consumed_references: vec![],
+                })
             }
             LineOperation::ReceiveFreeOfPayment { party, counterparty, amount_to_receive: receive } => {
                 let (receiver, payer) = self.resolve_parties(&party, &counterparty)?;
@@ -190,7 +195,7 @@ impl LinePlanner {
                     description,
                     action: LineAction::AwaitDelivery(leg, reference),
                     legs: vec![leg],
-                    references: vec![],
+                    consumed_references: vec![],
                 })
             }
         }
@@ -215,8 +220,8 @@ impl LinePlanner {
             expires_in: written.expires_in,
             counterparty_reference: written.counterparty_reference,
             terms: written.terms_id,
-            earlier_references: earlier_references.to_vec(),
-            further: AdditionalReferences::default(),
+            legacy_references: earlier_references.to_vec(),
+            additional_references: AdditionalReferences::default(),
         };
         let ResolvedOperation { party, operation } = self.resolver.resolve(&instruction).await?;
         let book = self.names.address_book();
@@ -239,7 +244,7 @@ impl LinePlanner {
                     description,
                     action: LineAction::Execute(instruction),
                     legs: vec![],
-                    references: vec![],
+                    consumed_references: vec![],
                 });
             }
         };
@@ -265,7 +270,7 @@ impl LinePlanner {
             description,
             action: LineAction::Execute(instruction),
             legs,
-            references: vec![(party, reference)],
+            consumed_references: vec![(party, reference)],
         })
     }
 
@@ -300,8 +305,8 @@ impl LinePlanner {
                 expires_in: Some(written.expires_in.clone().unwrap_or_else(|| DEFAULT_TRADE_EXPIRY.to_owned())),
                 counterparty_reference: None,
                 terms: None,
-                earlier_references: Vec::new(),
-                further: AdditionalReferences::default(),
+                legacy_references: Vec::new(),
+                additional_references: AdditionalReferences::default(),
             };
             TradeSide {
                 delivered_leg: outgoing_leg,
@@ -327,7 +332,7 @@ impl LinePlanner {
         }
         Ok(LinePlan {
             description: self.describe_swap("delivers", &[outgoing_leg, incoming_leg]).await?,
-            references: sides.iter().map(|side| (side.delivered_leg.payer, side.reference.clone())).collect(),
+            consumed_references: sides.iter().map(|side| (side.delivered_leg.payer, side.reference.clone())).collect(),
             action: LineAction::Trade(sides),
             legs: vec![outgoing_leg, incoming_leg],
         })

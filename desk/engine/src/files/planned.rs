@@ -28,7 +28,7 @@ pub(super) struct PlannedLine {
     /// The party that sent a sese.020 cancellation request, even if the request is rejected.
     pub(super) canceller: Option<Party>,
     pub(super) written_terms: WrittenTerms,
-    pub(super) queued_terms: QueueingOptions,
+    pub(super) queueing_options: QueueingOptions,
     /// Whether the line should be queued, if it is not queued already.
     pub(super) is_queueable: bool,
     /// The queued instructions that use one of this line's references, as `(party, instruction number)`.
@@ -60,13 +60,13 @@ impl PlannedLine {
             DueStatus::Held => LineEffect::HoldsInstruction,
             DueStatus::OnDate(_) | DueStatus::AtTime(_) if self.is_queueable => LineEffect::SettlesInstruction,
             DueStatus::OnDate(_) | DueStatus::AtTime(_) => LineEffect::PostponesInstruction,
-            DueStatus::Now if self.belongs_to_other_party() => return None,
+            DueStatus::Now if self.is_unauthorised_for_party() => return None,
             DueStatus::Now if self.plan.is_err() => LineEffect::InvalidLine,
             DueStatus::Now => LineEffect::SettlesInstruction,
         })
     }
 
-    pub(super) fn belongs_to_other_party(&self) -> bool {
+    pub(super) fn is_unauthorised_for_party(&self) -> bool {
         self.plan
             .as_ref()
             .is_err_and(|error| matches!(error, EngineError::NoKey(_)) || error.code() == ProblemKind::Forbidden.code())
@@ -121,7 +121,11 @@ impl FileSession {
             let plan = self.planner.plan(&*self.caller, reference.as_deref(), &earlier_references, order).await?;
             let identities = match &message {
                 Some(message) => Box::pin(self.message_identities(&plan, message)).await?,
-                None => plan.references.iter().map(|(party, it)| LineIdentity::for_row(*party, it.clone())).collect(),
+                None => plan
+                    .consumed_references
+                    .iter()
+                    .map(|(party, it)| LineIdentity::for_row(*party, it.clone()))
+                    .collect(),
             };
             if effective_due_status == DueStatus::Now || is_time_reached {
                 check_reference_column_unchanged(
@@ -145,7 +149,7 @@ impl FileSession {
             reference,
             due_status: if is_time_reached { DueStatus::Now } else { effective_due_status },
             is_queueable: plan.as_ref().is_ok_and(|plan| self.is_queueable(plan, effective_due_status)),
-            queued_terms,
+            queueing_options: queued_terms,
             canceller: canceller.and_then(Result::ok),
             queued_instructions: Vec::new(),
             last_amendment_line: None,
@@ -165,7 +169,9 @@ impl FileSession {
     /// Whether `instant` had passed when the file's execution started, and the ledger's log time has also reached it.
     pub(super) async fn is_time_reached(&self, instant: LogTime) -> bool {
         let calendar = self.runner.instruction_service.calendar();
-        instant <= self.started_at && calendar.advance_to(instant).await.is_ok() && instant <= calendar.ledger_time()
+        instant <= self.started_at
+            && calendar.advance_log_time_to(instant).await.is_ok()
+            && instant <= calendar.ledger_time()
     }
 
     /// Returns the party and references of an ISO 20022 message. The result has at most one entry, because a message
@@ -175,7 +181,7 @@ impl FileSession {
         plan: &LinePlan,
         message: &IsoMessageDetails,
     ) -> Result<Vec<LineIdentity>, EngineError> {
-        let (party, trade) = match (&plan.action, plan.references.first()) {
+        let (party, trade) = match (&plan.action, plan.consumed_references.first()) {
             (LineAction::Cancel(party), _) => {
                 let name = self.identity_for_reference(*party, &message.instruction_id, true).await?;
                 Box::pin(self.check_cancellation_matches(&name, message)).await?;
@@ -189,7 +195,7 @@ impl FileSession {
         message
             .additional_identifiers
             .iter()
-            .try_for_each(|name| self.check_name_matches_legs(&plan.legs, party, name))?;
+            .try_for_each(|name| self.check_identifier_matches_legs(&plan.legs, party, name))?;
         let instruction = self
             .runner
             .planner
@@ -223,7 +229,7 @@ impl FileSession {
         })
     }
 
-    pub(super) fn check_name_matches_legs(
+    pub(super) fn check_identifier_matches_legs(
         &self,
         legs: &[ledger::Leg],
         party: Party,

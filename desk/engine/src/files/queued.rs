@@ -80,12 +80,12 @@ impl PlannedLine {
     }
 
     /// Returns the number of the other line that amends this line, if any.
-    fn superseded_by(&self) -> Option<u64> {
+    fn superseding_line(&self) -> Option<u64> {
         self.last_amendment_line.filter(|line| *line != self.line_number)
     }
 
     /// Whether the file has conflicting lines with this reference, and no amendment resolves the conflict.
-    fn is_contradicted(&self) -> bool {
+    fn has_unresolved_conflict(&self) -> bool {
         self.related_lines.conflicting_line.is_some() && self.last_amendment_line.is_none()
     }
 }
@@ -122,7 +122,7 @@ impl FileSession {
                 line.queued_instructions.retain(|(party, _)| self.caller.check_may_act_for(party).is_ok());
             }
             if line.identities.is_empty()
-                && !line.belongs_to_other_party()
+                && !line.is_unauthorised_for_party()
                 && !line.is_cancellation_request()
                 && (line.plan.is_err() || line.due_status == DueStatus::Cancelled)
             {
@@ -230,8 +230,8 @@ impl FileSession {
             terms_if_new: None,
         };
         let has_terms = !stop.is_cancellation
-            && line.superseded_by().is_none()
-            && !line.is_contradicted()
+            && line.superseding_line().is_none()
+            && !line.has_unresolved_conflict()
             && only_phase != Some(QueuePhase::HoldAndCancel);
         for is_stop in [true, false].into_iter().filter(|is_stop| !numbers.is_empty() && (*is_stop || has_terms)) {
             let terms =
@@ -243,7 +243,7 @@ impl FileSession {
                 .zip(terms.clone())
                 .map(|(original, terms)| original.fill_missing(terms));
             let mut line_request = LineRequest {
-                is_amendment: line.queued_terms.is_amendment,
+                is_amendment: line.queueing_options.is_amendment,
                 terms,
                 terms_if_new: as_new,
                 ..stop.clone()
@@ -292,7 +292,7 @@ impl FileSession {
             Ok(false) => None,
             Err(error) => {
                 if let Some((party, number)) = line.queued_instructions.first() {
-                    drop(Box::pin(self.describe_unchanged_instruction(*party, *number, &mut report)).await);
+                    drop(Box::pin(self.report_unchanged_instruction(*party, *number, &mut report)).await);
                 }
                 Some(report.with_error(error))
             }
@@ -306,12 +306,12 @@ impl FileSession {
         let mut instruction = line.queued_instructions.first().copied();
         match (&line.plan, line.related_lines.conflicting_line) {
             (Err(error), _) if instruction.is_some() && !line.is_cancelled() => return Err(error.clone()),
-            (Ok(_), Some(other)) if instruction.is_some() && line.is_contradicted() && !line.is_cancelled() => {
+            (Ok(_), Some(other)) if instruction.is_some() && line.has_unresolved_conflict() && !line.is_cancelled() => {
                 return Err(conflicting_line_error(other));
             }
             _ => {}
         }
-        if let Some(amendment) = line.superseded_by().filter(|_| line.is_queueable || instruction.is_some()) {
+        if let Some(amendment) = line.superseding_line().filter(|_| line.is_queueable || instruction.is_some()) {
             report.add_remark(&format!("superseded by the amendment in line {amendment}"));
             if instruction.is_none() && self.dry_run {
                 return Ok(true);
@@ -331,14 +331,14 @@ impl FileSession {
             return Ok(false);
         }
         let is_final = match instruction {
-            Some((party, number)) => self.describe_instruction(party, number, &changes, report).await?,
+            Some((party, number)) => self.report_instruction_state(party, number, &changes, report).await?,
             None => false,
         };
         if let Ok(plan) = &line.plan
             && self.dry_run
             && !is_final
             && !line.is_cancelled()
-            && line.superseded_by().is_none()
+            && line.superseding_line().is_none()
             && line.related_lines.identical_line.is_none()
         {
             report.movements = movements_of(line, plan);

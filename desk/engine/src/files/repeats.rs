@@ -58,8 +58,8 @@ pub(super) struct RelatedLines {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct FileProperties {
     pub(super) has_repeated_references: bool,
-    pub(super) has_messages: bool,
-    pub(super) has_receipts: bool,
+    pub(super) has_iso_messages: bool,
+    pub(super) has_receive_instructions: bool,
     /// Whether any line is held, cancelled or due later.
     pub(super) has_lines_not_due: bool,
     /// Whether any line is a hold or a cancellation.
@@ -85,12 +85,16 @@ impl FileIndex {
     }
 
     /// Counts the lines that use each reference, and records which proposals the file accepts, rejects or withdraws.
-    pub(super) fn count_references(&self, lines: FileLines<SpoolReader>) -> Result<FileProperties, Problem> {
+    pub(super) fn scan_references_and_properties(
+        &self,
+        lines: FileLines<SpoolReader>,
+    ) -> Result<FileProperties, Problem> {
         let mut properties = FileProperties::default();
         for line in lines {
             let line = line.map_err(spool_error)?;
-            properties.has_messages |= line.iso_details.is_some();
-            properties.has_receipts |= matches!(line.operation, Ok(LineOperation::ReceiveFreeOfPayment { .. }));
+            properties.has_iso_messages |= line.iso_details.is_some();
+            properties.has_receive_instructions |=
+                matches!(line.operation, Ok(LineOperation::ReceiveFreeOfPayment { .. }));
             properties.has_lines_not_due |= line.due_status != DueStatus::Now;
             properties.has_holds_or_cancellations |= matches!(line.due_status, DueStatus::Held | DueStatus::Cancelled);
             properties.has_amendments |= line.queueing_options.is_amendment;
@@ -123,7 +127,7 @@ impl FileIndex {
         let Some(kind) = line.effect() else { return Ok(()) };
         let content = if kind == LineEffect::SettlesInstruction { content_hash(line) } else { [0; 32] };
         for (name, party) in line.affected_references() {
-            if line.queued_terms.is_amendment && party.is_some() {
+            if line.queueing_options.is_amendment && party.is_some() {
                 let row = params![name, party_bytes(party.as_ref()), to_sql_integer(line.line_number)];
                 self.execute("INSERT OR REPLACE INTO amended VALUES (?, ?, ?)", row)?;
             }
@@ -180,7 +184,7 @@ impl FileIndex {
     }
 
     /// Returns the number of the last line that amends one of `line`'s references.
-    pub(super) fn last_amendment(&self, line: &PlannedLine) -> rusqlite::Result<Option<u64>> {
+    pub(super) fn last_amendment_line(&self, line: &PlannedLine) -> rusqlite::Result<Option<u64>> {
         let mut query = self.0.prepare_cached("SELECT line FROM amended WHERE name = ? AND party = ?")?;
         line.affected_references().into_iter().try_fold(None, |last, (name, party)| {
             let found =

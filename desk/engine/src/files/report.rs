@@ -52,11 +52,11 @@ pub struct LineReport {
     /// The totals that the whole file would move. Set only in the last report of a dry run, and only on request.
     pub file_totals: Option<Vec<FileSumView>>,
     /// The party that sent the line's message.
-    pub(super) party: Option<ledger::Party>,
+    pub(super) sending_party: Option<ledger::Party>,
     /// The amounts that the line would move. Set only in a dry run.
     pub(super) movements: Vec<LineMovement>,
     /// The sender's own reference and the terms as written. Set only if the line failed.
-    pub(crate) written_terms: Option<Box<(Option<String>, WrittenTerms)>>,
+    pub(crate) reference_and_written_terms: Option<Box<(Option<String>, WrittenTerms)>>,
 }
 
 impl LineReport {
@@ -85,7 +85,8 @@ impl LineReport {
 
     /// Returns the settled amounts, from the journal's event or else from the settled queued instruction.
     fn settled_amounts(&self) -> Option<SettledAmounts> {
-        let event = self.settlement.as_ref().filter(|it| it.status == SettlementStatus::Settled).zip(self.party);
+        let event =
+            self.settlement.as_ref().filter(|it| it.status == SettlementStatus::Settled).zip(self.sending_party);
         let from_queued = || {
             let queued_instruction = self.instruction.as_ref()?;
             Some([
@@ -138,9 +139,9 @@ impl LineReport {
             unsettled_reason: None,
             column_interpretation: None,
             file_totals: None,
-            party: None,
+            sending_party: None,
             movements: Vec::new(),
-            written_terms: None,
+            reference_and_written_terms: None,
         }
     }
 

@@ -195,7 +195,7 @@ impl AssetCache {
                 cached_asset.status.undescribed_use == UndescribedUse::Unknown
                     && cached_asset.needs_decimal_point()
                     && !number.has_point()
-                    && !self.is_recent(&cached_asset)
+                    && !self.is_fresh(&cached_asset)
             }
         };
         if may_be_outdated {
@@ -285,7 +285,7 @@ impl AssetCache {
         Ok((number, self.names.resolve_asset(field, asset)?))
     }
 
-    fn is_recent(&self, cached: &CachedAsset) -> bool {
+    fn is_fresh(&self, cached: &CachedAsset) -> bool {
         cached.invalidation_count == self.invalidation_count.load(Ordering::Relaxed)
             && cached.fetched_at.elapsed() < MISSING_DESCRIPTION_TTL
     }
@@ -295,7 +295,7 @@ impl AssetCache {
             .cache
             .lock()
             .get(asset)
-            .filter(|cached_asset| cached_asset.decimals().is_some() || self.is_recent(cached_asset))
+            .filter(|cached_asset| cached_asset.decimals().is_some() || self.is_fresh(cached_asset))
             .cloned();
         match cached_asset {
             Some(cached_asset) => Ok(cached_asset),

@@ -106,14 +106,18 @@ impl Calendar {
     }
 
     /// Brings [`Self::today`] up to date on an idle ledger. Usually needs no request.
-    pub(crate) async fn refresh(&self) -> Result<(), Problem> {
-        let expected = self.zone().date_at(self.estimated_time());
-        if expected > self.today() { self.advance_to(self.zone().start_of_day(expected)).await } else { Ok(()) }
+    pub(crate) async fn refresh_today(&self) -> Result<(), Problem> {
+        let expected = self.zone().date_at(self.estimated_node_clock_time());
+        if expected > self.today() {
+            self.advance_log_time_to(self.zone().start_of_day(expected)).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns a timestamp for history entries: the local time, corrected if the local clock is known to be wrong.
     pub(crate) fn corrected_local_time(&self) -> LogTime {
-        let (local_time, estimate) = (self.client.now(), self.estimated_time());
+        let (local_time, estimate) = (self.client.now(), self.estimated_node_clock_time());
         if local_time.unix_millis().abs_diff(estimate.unix_millis()) > CLOCK_JUMP_THRESHOLD_MS {
             estimate
         } else {
@@ -123,8 +127,8 @@ impl Calendar {
 
     /// Tries to advance the ledger's log time to `time`, if the nodes' clocks are estimated to have passed it. Callers
     /// must check [`Self::ledger_time`] afterwards.
-    pub(crate) async fn advance_to(&self, time: LogTime) -> Result<(), Problem> {
-        self.advance_log_time_if(|| self.ledger_time() < time && time <= self.estimated_time()).await
+    pub(crate) async fn advance_log_time_to(&self, time: LogTime) -> Result<(), Problem> {
+        self.advance_log_time_if(|| self.ledger_time() < time && time <= self.estimated_node_clock_time()).await
     }
 
     /// Compares the local clock with the ledger's after startup or a clock jump. Otherwise a desk with a slow clock
@@ -134,7 +138,7 @@ impl Calendar {
     }
 
     /// Estimates the current time on the nodes' clocks.
-    pub(crate) fn estimated_time(&self) -> LogTime {
+    pub(crate) fn estimated_node_clock_time(&self) -> LogTime {
         let corrected_ms =
             self.client.now().unix_millis().saturating_add_signed(self.ledger_clock_offset_ms().unwrap_or_default());
         LogTime::from_unix_millis(corrected_ms).max(self.ledger_time())

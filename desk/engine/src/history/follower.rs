@@ -40,7 +40,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 const COMMIT_BATCHES_MAX: usize = 64;
 /// How often the follower saves its position while batches contain no events for the desk. The interval can be long,
 /// because those batches are simply read again after a crash.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const PROGRESS_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a read waits for the journal to catch up with the ledger.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a read that needs only the journal waits for confirmation that the journal is current.
@@ -83,7 +83,7 @@ pub struct LedgerFollower {
     /// A shared query for the number of the ledger's latest batch.
     latest_batch_query: CoalescedRead<Result<u64, Problem>>,
     /// Whether the desk has verified that the ledger contains all of the history in the journal.
-    is_ledger_verified: watch::Sender<bool>,
+    is_continuity_verified: watch::Sender<bool>,
     /// Whether the operator has asserted that the ledger contains the journal's history. The assertion is used only if
     /// pruning makes verification impossible.
     is_continuity_assumed: AtomicBool,
@@ -118,7 +118,7 @@ impl LedgerFollower {
             recent_activity: Arc::clone(recent_activity),
             last_written_batch: watch::Sender::new(0),
             latest_batch_query: CoalescedRead::default(),
-            is_ledger_verified: watch::Sender::new(false),
+            is_continuity_verified: watch::Sender::new(false),
             is_continuity_assumed: AtomicBool::new(false),
             streamed_parties: watch::Sender::default(),
             outage_reason: Mutex::default(),
@@ -148,8 +148,9 @@ impl LedgerFollower {
     pub fn has_complete_history(&self, party: &Party, before_batch: u64) -> bool {
         // Treat the history of a party as complete if the desk has just generated its key, because the party has no
         // earlier events.
-        let is_new =
-            || self.is_verified() && self.names.is_own_party(party) && !self.names.has_read_access_lapsed(party);
+        let is_new = || {
+            self.is_continuity_verified() && self.names.is_own_party(party) && !self.names.has_read_access_lapsed(party)
+        };
         let is_recorded = self.streamed_parties.borrow().contains(party) || is_new();
         let gaps = self.journal.gaps();
         is_recorded && !gaps.iter().any(|gap| gap.from.batch < before_batch && gap.may_hide_reference_of(party))
@@ -194,8 +195,8 @@ impl LedgerFollower {
         self.is_continuity_assumed.store(true, Ordering::Relaxed);
     }
 
-    fn is_verified(&self) -> bool {
-        *self.is_ledger_verified.borrow()
+    fn is_continuity_verified(&self) -> bool {
+        *self.is_continuity_verified.borrow()
     }
 
     /// Waits until the journal contains the events of all batches up to and including `batch`.
@@ -232,8 +233,8 @@ impl LedgerFollower {
     }
 
     /// Waits until the desk has verified that the ledger contains all of the history in the journal.
-    pub(crate) async fn wait_until_ledger_verified(&self) {
-        drop(self.is_ledger_verified.subscribe().wait_for(|is_verified| *is_verified).await);
+    pub(crate) async fn wait_until_continuity_verified(&self) {
+        drop(self.is_continuity_verified.subscribe().wait_for(|is_verified| *is_verified).await);
     }
 
     /// Returns a handle that is notified when the journal receives a proposal of these terms.
@@ -263,7 +264,7 @@ impl LedgerFollower {
                 Ok(()) => {}
                 Err(StreamInterruption::Fatal(fault)) => return fault,
                 Err(StreamInterruption::Retryable(problem)) => {
-                    self.set_outage(Some(format!("the desk cannot follow the ledger: {problem}")));
+                    self.set_outage_reason(Some(format!("the desk cannot follow the ledger: {problem}")));
                     sleep(RECONNECT_PAUSE).await;
                 }
             }
@@ -283,11 +284,11 @@ impl LedgerFollower {
         if self.outage_reason().is_some() {
             self.assets.clear_cache();
         }
-        self.journal.set_verified(true);
+        self.journal.set_continuity_verified(true);
         self.last_written_batch.send_replace(next_batch - 1);
-        self.is_ledger_verified.send_replace(true);
-        self.names.mark_followed(&followed.parties);
-        self.set_outage(None);
+        self.is_continuity_verified.send_replace(true);
+        self.names.mark_journal_caught_up(&followed.parties);
+        self.set_outage_reason(None);
         self.last_contact_at.lock().get_or_insert_with(Instant::now);
         let (mut written_at, mut is_behind) = (Instant::now(), false);
         loop {
@@ -306,7 +307,7 @@ impl LedgerFollower {
                 if is_behind {
                     return Ok(());
                 }
-                self.journal.checkpoint().await.map_err(classify_journal_error)?;
+                self.journal.checkpoint_wal().await.map_err(classify_journal_error)?;
                 is_behind = self.client.position(Consistency::Linearizable).await?.batch > self.last_written_batch();
                 if !is_behind {
                     *self.last_contact_at.lock() = Some(Instant::now());
@@ -323,10 +324,10 @@ impl LedgerFollower {
             batches.iter().for_each(|batch| self.recent_activity.record_head(&batch.head));
             batches.iter().for_each(|batch| self.recent_activity.record_settlements(batch, |it| !is_marker(&it.legs)));
             let has_events = batches.iter().any(|batch| !batch.events.is_empty());
-            if has_events || written_at.elapsed() >= PROGRESS_INTERVAL {
+            if has_events || written_at.elapsed() >= PROGRESS_SAVE_INTERVAL {
                 self.record_batches(batches).await.map_err(classify_journal_error)?;
                 if !has_events {
-                    self.journal.checkpoint().await.map_err(classify_journal_error)?;
+                    self.journal.checkpoint_wal().await.map_err(classify_journal_error)?;
                 }
                 written_at = Instant::now();
             }
@@ -342,7 +343,7 @@ impl LedgerFollower {
     }
 
     async fn record_batches(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
-        assert!(self.is_verified(), "the journal only gets events of the ledger that continues it");
+        assert!(self.is_continuity_verified(), "the journal only gets events of the ledger that continues it");
         let proposals =
             batches.iter().flat_map(|batch| &batch.events).filter(|event| event.kind == EventKind::Proposed);
         let proposals: Vec<_> = proposals.filter_map(|event| event.terms).collect();
@@ -356,7 +357,7 @@ impl LedgerFollower {
     }
 
     /// Records the current outage, and logs only when an outage starts or ends.
-    fn set_outage(&self, outage: Option<String>) {
+    fn set_outage_reason(&self, outage: Option<String>) {
         let mut current = self.outage_reason.lock();
         match (&*current, &outage) {
             (None, Some(outage)) => tracing::warn!("{outage}"),

@@ -17,7 +17,7 @@ use crate::base::recent_activity::RecentActivity;
 
 /// The pause after a balance computation, as a multiple of the computation's duration. The pause keeps an open web UI
 /// from slowing down instructions.
-const RECOMPUTE_PAUSE_FACTOR: u32 = 9;
+const RECOMPUTE_PAUSE_TO_WORK_RATIO: u32 = 9;
 
 /// A party's balance of one asset.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ struct HoldingTally {
     /// identify a position.
     position_id_prefixes: BTreeSet<u128>,
     /// The sum and the number of each asset's positions.
-    free_by_asset: BTreeMap<AssetType, (Total, usize)>,
+    position_sum_and_count_by_asset: BTreeMap<AssetType, (Total, usize)>,
     allocations: BTreeMap<OutputId, Allocation>,
 }
 
@@ -53,7 +53,7 @@ impl OutputAccumulator for HoldingTally {
         match output.contract {
             Contract::Position(position) => {
                 let key = u128::from_le_bytes(*output.id.as_bytes().first_chunk().expect("an identifier has 32 bytes"));
-                let (sum, count) = self.free_by_asset.entry(position.asset).or_default();
+                let (sum, count) = self.position_sum_and_count_by_asset.entry(position.asset).or_default();
                 if is_unspent && self.position_id_prefixes.insert(key) {
                     sum.add(position.quantity);
                     *count += 1;
@@ -76,7 +76,7 @@ impl HoldingTally {
     }
 
     fn into_balances(self) -> HoldingBalances {
-        let free = self.free_by_asset.into_iter().filter(|(_, (_, count))| *count > 0);
+        let free = self.position_sum_and_count_by_asset.into_iter().filter(|(_, (_, count))| *count > 0);
         let mut assets: HoldingBalances =
             free.map(|(asset, (free, _))| (asset, HoldingBalance { free, ..HoldingBalance::default() })).collect();
         for locked in self.allocations.into_values().filter(|_| !is_injected(InjectedBug::LockedFundsUncounted)) {
@@ -185,7 +185,7 @@ impl Holdings {
             if let Ok(balances) = balances {
                 entry.last_snapshot =
                     Some(BalanceSnapshot { balances, ledger_transaction_count: ledger_size, computed_at: time });
-                entry.next_recompute_at = Some(Instant::now() + started_at.elapsed() * RECOMPUTE_PAUSE_FACTOR);
+                entry.next_recompute_at = Some(Instant::now() + started_at.elapsed() * RECOMPUTE_PAUSE_TO_WORK_RATIO);
             }
         }
     }

@@ -33,7 +33,7 @@ use crate::model::record::SettlementRecord;
 pub use gaps::{GapCause, HistoryPoint, JournalGap};
 pub(crate) use incarnation::ClusterIncarnation;
 pub(crate) use previous_parties::read_previous_parties;
-pub(crate) use proofs::{ArchivedProof, PendingProof, ProofStage, is_disputed};
+pub(crate) use proofs::{ArchivedProof, PendingProof, ProofStage, has_unproved_verdict};
 pub use search::{AmountFilter, JournalPage, JournalSearch, ReferenceSubstring, SettlementFilter};
 pub(crate) use tables::FollowedLedger;
 use tables::{JournalTables, ReferenceState};
@@ -46,9 +46,9 @@ pub struct Journal {
     has_proposals_without_reference: Arc<AtomicBool>,
     gaps: watch::Sender<Arc<Vec<JournalGap>>>,
     /// Whether the desk has verified that the ledger contains the journal's history. Until then, queries fail.
-    is_verified: AtomicBool,
+    is_continuity_verified: AtomicBool,
     /// Whether events have been added since the last checkpoint.
-    needs_checkpoint: AtomicBool,
+    needs_wal_checkpoint: AtomicBool,
     /// How many times open proposals were imported from the ledger's state because their events were missing. An import
     /// may insert records at positions that a reader has already passed.
     proposal_import_count: AtomicU64,
@@ -86,8 +86,8 @@ impl Journal {
             has_pruned_outcomes,
             has_proposals_without_reference: has_unnamed_proposals,
             gaps: watch::Sender::new(Arc::new(gaps)),
-            is_verified: AtomicBool::new(false),
-            needs_checkpoint: AtomicBool::new(false),
+            is_continuity_verified: AtomicBool::new(false),
+            needs_wal_checkpoint: AtomicBool::new(false),
             proposal_import_count: AtomicU64::new(0),
         }))
     }
@@ -177,16 +177,16 @@ impl Journal {
         &self.marker_index
     }
 
-    pub(crate) fn set_verified(&self, is_verified: bool) {
-        self.is_verified.store(is_verified, Ordering::Relaxed);
+    pub(crate) fn set_continuity_verified(&self, is_verified: bool) {
+        self.is_continuity_verified.store(is_verified, Ordering::Relaxed);
     }
 
     /// Fails unless the desk has verified that the ledger contains the journal's history.
-    pub(crate) fn check_verified(&self) -> Result<(), Problem> {
+    pub(crate) fn check_continuity_verified(&self) -> Result<(), Problem> {
         let unverified_error = || {
             Problem::new(ProblemKind::Starting, "the desk has not yet confirmed that the ledger matches its journal")
         };
-        self.is_verified.load(Ordering::Relaxed).then_some(()).ok_or_else(unverified_error)
+        self.is_continuity_verified.load(Ordering::Relaxed).then_some(()).ok_or_else(unverified_error)
     }
 
     /// Appends the events of the next batches to the journal.
@@ -201,7 +201,7 @@ impl Journal {
     }
 
     async fn add_batches(&self, batches: Vec<BatchEvents>, head: Option<Head>) -> Result<(), Problem> {
-        self.needs_checkpoint.fetch_or(batches.iter().any(|batch| !batch.events.is_empty()), Ordering::Relaxed);
+        self.needs_wal_checkpoint.fetch_or(batches.iter().any(|batch| !batch.events.is_empty()), Ordering::Relaxed);
         let (published, markers) = (self.gaps.clone(), Arc::clone(&self.marker_index));
         let add = move |tables: &JournalTables<'_>| {
             // Index the markers (on-ledger records of holds and cancellations) inside this job, so that a query for an
@@ -216,9 +216,9 @@ impl Journal {
     }
 
     /// Checkpoints the write-ahead log, so that a plain copy of the journal file includes the latest changes.
-    pub(crate) async fn checkpoint(&self) -> Result<(), Problem> {
-        match self.needs_checkpoint.swap(false, Ordering::Relaxed) {
-            true => self.run_database_job_unverified(|tables| file::checkpoint(tables.connection)).await,
+    pub(crate) async fn checkpoint_wal(&self) -> Result<(), Problem> {
+        match self.needs_wal_checkpoint.swap(false, Ordering::Relaxed) {
+            true => self.run_database_job_unverified(|tables| file::checkpoint_wal(tables.connection)).await,
             false => Ok(()),
         }
     }
@@ -244,7 +244,7 @@ impl Journal {
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
-        self.check_verified()?;
+        self.check_continuity_verified()?;
         self.run_database_job_unverified(job).await
     }
 

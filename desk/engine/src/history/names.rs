@@ -34,9 +34,9 @@ use review::{NameSources, REBINDING_ADVICE, ReconciledNames};
 pub use review::{NameWarning, WarningSubject};
 
 /// How often the address book's file is read again.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+const ADDRESS_BOOK_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-type Signers = BTreeMap<Party, Arc<PartyKeys>>;
+type KeysByParty = BTreeMap<Party, Arc<PartyKeys>>;
 
 /// The desk's own parties with their keys, the parties that it follows, and the address book.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub struct NameRegistry {
     bindings_file: PathBuf,
     address_book: watch::Sender<Arc<AddressBook>>,
     warnings: watch::Sender<Vec<NameWarning>>,
-    signers: watch::Sender<Signers>,
+    keys_by_party: watch::Sender<KeysByParty>,
     /// The desk's own parties whose keys are missing.
     parties_missing_keys: watch::Sender<BTreeSet<Party>>,
     /// The parties whose events the journal records: the desk's own, and the externally signing parties in
@@ -59,7 +59,7 @@ pub struct NameRegistry {
     followed_parties: watch::Sender<BTreeSet<Party>>,
     followed_parties_file: PathBuf,
     credentials_file: PathBuf,
-    secrets_directory: PathBuf,
+    marker_secrets_directory: PathBuf,
     policy_query: CoalescedRead<Result<Arc<[PolicyStatus]>, Problem>>,
     key_change_count: watch::Sender<u64>,
     /// The party file errors that were last logged, so that they are not logged again. The lock is held while the party
@@ -109,7 +109,7 @@ impl NameRegistry {
         };
         let names = Arc::new_cyclic(|weak_self| Self {
             weak_self: Weak::clone(weak_self),
-            secrets_directory: directory.join(marker_secret::SECRETS_DIRECTORY),
+            marker_secrets_directory: directory.join(marker_secret::MARKER_SECRETS_DIRECTORY),
             policy_query: CoalescedRead::default(),
             key_change_count: watch::Sender::default(),
             logged_party_file_errors: Mutex::default(),
@@ -125,7 +125,7 @@ impl NameRegistry {
             }),
             address_book: watch::Sender::default(),
             warnings: watch::Sender::default(),
-            signers: watch::Sender::new(
+            keys_by_party: watch::Sender::new(
                 founding_keys
                     .into_iter()
                     .map(|(party, key)| (party, PartyKeys::new(client, weak_self, party, key)))
@@ -224,7 +224,7 @@ impl NameRegistry {
 
     /// Whether the desk holds the party's key.
     pub fn is_own_party(&self, party: &Party) -> bool {
-        self.signers.borrow().contains_key(party)
+        self.keys_by_party.borrow().contains_key(party)
     }
 
     /// Whether the desk once held the party's key, and the key is now missing.
@@ -235,7 +235,7 @@ impl NameRegistry {
     /// Returns the desk's own parties. Parties with missing keys are included, so that their trade files are not
     /// attributed to the only party that still has a key.
     pub(crate) fn own_parties(&self) -> Vec<Party> {
-        self.signers.borrow().keys().chain(&*self.parties_missing_keys.borrow()).copied().collect()
+        self.keys_by_party.borrow().keys().chain(&*self.parties_missing_keys.borrow()).copied().collect()
     }
 
     /// Whether the journal records the party's events.
@@ -295,20 +295,21 @@ impl NameRegistry {
         if let Some(reason) = self.key_creation_refusal_reason(&state.bindings, &name) {
             return Err(EngineError::NameTaken(reason));
         }
-        let signer = self.key_service.create(&name).map_err(|fault| match matches!(fault, DeskFault::InUse(_)) {
-            true => EngineError::NameTaken(format!(
-                "a key for {} was created after this desk started, possibly by another desk: restart this desk to \
+        let signer =
+            self.key_service.create_key(&name).map_err(|fault| match matches!(fault, DeskFault::InUse(_)) {
+                true => EngineError::NameTaken(format!(
+                    "a key for {} was created after this desk started, possibly by another desk: restart this desk to \
                  use it",
-                quoted_text(&name)
-            )),
-            false => report_storage_failure("key store", fault).into(),
-        })?;
+                    quoted_text(&name)
+                )),
+                false => report_storage_failure("key store", fault).into(),
+            })?;
         let party = signer.party();
         let signer = PartyKeys::new(&self.client, &self.weak_self, party, Some(signer));
         self.client.read_for(signer.clone());
         // Publish the key before following the party, so that the follower knows that the party has no history. Do both
         // before the name becomes visible.
-        self.signers.send_modify(|signers| drop(signers.insert(party, signer)));
+        self.keys_by_party.send_modify(|signers| drop(signers.insert(party, signer)));
         self.followed_parties.send_if_modified(|followed| followed.insert(party));
         state.parties_by_key_name.insert(name, party);
         self.refresh(&mut state).map_err(address_book_error)?;
@@ -352,7 +353,7 @@ impl NameRegistry {
     /// Reloads the address book whenever its file changes. While the file is invalid, the last valid version stays in
     /// use.
     pub(crate) async fn run_reload_loop(&self) -> ! {
-        let (mut modified, mut ticks) = (None, tokio::time::interval(RELOAD_INTERVAL));
+        let (mut modified, mut ticks) = (None, tokio::time::interval(ADDRESS_BOOK_RELOAD_INTERVAL));
         loop {
             ticks.tick().await;
             let (disk, file) = (Arc::clone(&self.disk), self.address_book_file.clone());

@@ -18,7 +18,7 @@ use seams::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::follower::{LedgerFollower, retained_history_start};
-use crate::history::journal::{ArchivedProof, Journal, PendingProof, ProofStage, is_disputed};
+use crate::history::journal::{ArchivedProof, Journal, PendingProof, ProofStage, has_unproved_verdict};
 use crate::model::record::SettlementRecord;
 
 /// The maximum number of transactions whose proofs are fetched and then stored in one journal commit.
@@ -29,7 +29,7 @@ const CONCURRENT_FETCHES_MAX: usize = 8;
 /// of 10 s.
 const IDLE_PAUSE: Duration = Duration::from_millis(250);
 /// How often to poll for attestations while the ledger is idle.
-const ATTESTATION_INTERVAL: Duration = Duration::from_secs(1);
+const ATTESTATION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The archiver's pause while it has a backlog, as a multiple of the time that its last iteration took. The pause keeps
 /// archiving from slowing down instructions.
 const THROTTLE_PAUSE_TO_WORK_RATIO: u32 = 4;
@@ -52,14 +52,14 @@ pub struct ProofArchiver {
     client: Client,
     journal: Arc<Journal>,
     follower: Arc<LedgerFollower>,
-    first_disputed_proof: Mutex<Option<DisputedProof>>,
+    first_unproved_transaction: Mutex<Option<UnprovedTransaction>>,
 }
 
 /// The earliest archived proof with a REFUTED or INCONCLUSIVE verdict. The archiver's saved position does not move past
 /// this proof until the verdict is superseded or pruned, so the proof is fetched again even after a restart.
 /// Attestations for later transactions are still collected in the meantime.
 #[derive(Debug, Clone, Copy)]
-struct DisputedProof {
+struct UnprovedTransaction {
     transaction: TransactionId,
     sequence: Sequence,
     /// The log position from which attestations for later transactions are fetched next.
@@ -81,7 +81,7 @@ impl ProofArchiver {
             client: client.clone(),
             journal: Arc::clone(journal),
             follower: Arc::clone(follower),
-            first_disputed_proof: Mutex::default(),
+            first_unproved_transaction: Mutex::default(),
         }
     }
 
@@ -214,14 +214,14 @@ impl ProofArchiver {
             match self.archive_next_proofs().await {
                 Ok(ProofBacklog::MoreToFetch) => {
                     let pause = (started_at.elapsed() * THROTTLE_PAUSE_TO_WORK_RATIO).min(THROTTLE_PAUSE_MAX);
-                    if !self.is_retention_short().await {
+                    if !self.is_retention_under_one_day().await {
                         sleep(pause).await;
                     }
                     continue;
                 }
                 Ok(ProofBacklog::None) => drop(last_written_batch.changed().await),
                 Ok(ProofBacklog::AwaitingAttestations) => {
-                    drop(timeout(ATTESTATION_INTERVAL, last_written_batch.changed()).await)
+                    drop(timeout(ATTESTATION_POLL_INTERVAL, last_written_batch.changed()).await)
                 }
                 Err(problem) => tracing::debug!(%problem, "proofs cannot currently be fetched"),
             }
@@ -231,7 +231,7 @@ impl ProofArchiver {
 
     /// Whether the ledger's retention period is below one day. This is inferred from the maximum transaction validity,
     /// which a short retention period lowers.
-    async fn is_retention_short(&self) -> bool {
+    async fn is_retention_under_one_day(&self) -> bool {
         let limit = self.client.fetch_cluster().await.map(|cluster| cluster.limits.validity_ms_max);
         limit.is_ok_and(|limit| limit < Limits::V1.validity_ms_max)
     }
@@ -245,7 +245,7 @@ impl ProofArchiver {
         let receipts =
             if pending.len() == PROOFS_PER_COMMIT_MAX { ProofBacklog::MoreToFetch } else { ProofBacklog::None };
         let attestations = self.archive_next_attestations().await?;
-        let disputes = if self.first_disputed_proof.lock().is_some() {
+        let disputes = if self.first_unproved_transaction.lock().is_some() {
             ProofBacklog::AwaitingAttestations
         } else {
             ProofBacklog::None
@@ -255,14 +255,15 @@ impl ProofArchiver {
 
     /// Fetches the earliest proof with a REFUTED or INCONCLUSIVE verdict again. Returns `None` if there is no such
     /// proof, or if the ledger has since superseded the verdict or pruned the proof.
-    async fn recheck_disputed_proof(&self) -> Result<Option<DisputedProof>, Problem> {
-        let Some(dispute) = *self.first_disputed_proof.lock() else { return Ok(None) };
-        let open = self.retained_proof(&dispute.transaction).await?.filter(is_disputed).map(|_| dispute);
-        *self.first_disputed_proof.lock() = open;
+    async fn recheck_unproved_transaction(&self) -> Result<Option<UnprovedTransaction>, Problem> {
+        let Some(dispute) = *self.first_unproved_transaction.lock() else { return Ok(None) };
+        let open =
+            self.fetch_proof_if_retained(&dispute.transaction).await?.filter(has_unproved_verdict).map(|_| dispute);
+        *self.first_unproved_transaction.lock() = open;
         Ok(open)
     }
 
-    async fn retained_proof(&self, transaction: &TransactionId) -> Result<Option<ArchivedProof>, Problem> {
+    async fn fetch_proof_if_retained(&self, transaction: &TransactionId) -> Result<Option<ArchivedProof>, Problem> {
         match self.proof_from_ledger(transaction, true).await {
             Err(problem) if is_pruned(&problem) => Ok(None),
             proof => proof.map(Some),
@@ -270,7 +271,7 @@ impl ProofArchiver {
     }
 
     async fn archive_next_attestations(&self) -> Result<ProofBacklog, Problem> {
-        let dispute = self.recheck_disputed_proof().await?;
+        let dispute = self.recheck_unproved_transaction().await?;
         let skip_to = dispute.map(|dispute| dispute.resume_log_position);
         let mut pending = self.journal.pending_proofs(ProofStage::Attestations, skip_to, PROOFS_PER_COMMIT_MAX).await?;
         if pending.is_empty() {
@@ -285,16 +286,17 @@ impl ProofArchiver {
         pending.retain(|next| next.batch <= attested_batch);
         let is_needed = |next: &PendingProof| next.attestation_count.is_some_and(|archived| archived < required);
         if let Some((proofs, next)) = self.fetch_pending_proofs(ProofStage::Attestations, &pending, is_needed).await? {
-            let dispute = dispute.map(|earlier| DisputedProof { resume_log_position: next, ..earlier }).or_else(|| {
-                let record = &proofs.iter().find(|proof| is_disputed(proof))?.proof.receipt.record;
-                Some(DisputedProof {
-                    transaction: record.transaction,
-                    sequence: record.sequence,
-                    resume_log_position: next,
-                })
-            });
+            let dispute =
+                dispute.map(|earlier| UnprovedTransaction { resume_log_position: next, ..earlier }).or_else(|| {
+                    let record = &proofs.iter().find(|proof| has_unproved_verdict(proof))?.proof.receipt.record;
+                    Some(UnprovedTransaction {
+                        transaction: record.transaction,
+                        sequence: record.sequence,
+                        resume_log_position: next,
+                    })
+                });
             self.journal.store_proofs(ProofStage::Attestations, proofs, dispute.map_or(next, |it| it.sequence)).await?;
-            *self.first_disputed_proof.lock() = dispute;
+            *self.first_unproved_transaction.lock() = dispute;
         }
         Ok(match pending.len() {
             PROOFS_PER_COMMIT_MAX => ProofBacklog::MoreToFetch,
@@ -313,8 +315,8 @@ impl ProofArchiver {
     ) -> Result<Option<(Vec<ArchivedProof>, Sequence)>, Problem> {
         let Some(last) = pending.last() else { return Ok(None) };
         let needed_proofs: Vec<PendingProof> = pending.iter().copied().filter(is_needed).collect();
-        let fetches =
-            stream::iter(needed_proofs).map(|next| async move { self.retained_proof(&next.transaction).await });
+        let fetches = stream::iter(needed_proofs)
+            .map(|next| async move { self.fetch_proof_if_retained(&next.transaction).await });
         let found: Vec<Option<ArchivedProof>> = fetches.buffered(CONCURRENT_FETCHES_MAX).try_collect().await?;
         let mut next = last.sequence.plus(1);
         if found.iter().any(Option::is_none) {

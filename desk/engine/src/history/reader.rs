@@ -18,7 +18,7 @@ use crate::history::assets::AssetCache;
 use crate::history::follower::LedgerFollower;
 use crate::history::journal::{AmountFilter, GapCause, Journal, JournalGap, JournalSearch, SettlementFilter};
 use crate::history::names::NameRegistry;
-use crate::model::position::{JournalCursor, cursor_tag_for_event};
+use crate::model::position::{JournalCursor, cursor_hash_for_event};
 use crate::model::record::{SettlementRecord, SettlementStatus, format_rfc3339};
 use crate::model::visibility::Visibility;
 
@@ -147,7 +147,7 @@ impl JournalReader {
                 return Err(self.gap_error(gap).await?);
             }
         }
-        let reported_gaps = gaps.into_iter().filter(|gap| is_gap_harmless(gap, Some(start))).collect();
+        let reported_gaps = gaps.into_iter().filter(|gap| is_gap_backfilled_for_reader(gap, Some(start))).collect();
         Ok(JournalEventStream { reader: self.clone(), start_cursor: start, search, skip_gaps, reported_gaps })
     }
 
@@ -177,10 +177,9 @@ impl JournalReader {
         };
         let mut gaps = Vec::new();
         let (all, first) = (self.visible_gaps(&filter.visibility), position.filter(|_| !newest_first));
-        for gap in all
-            .iter()
-            .filter(|gap| is_in_remaining_range(gap) && may_hide_results(gap, &filter) && !is_gap_harmless(gap, first))
-        {
+        for gap in all.iter().filter(|gap| {
+            is_in_remaining_range(gap) && may_hide_results(gap, &filter) && !is_gap_backfilled_for_reader(gap, first)
+        }) {
             let is_acknowledged = skip_gaps || matches!(position, None | Some(JournalCursor::AfterPage(..)));
             if is_data_loss(gap) && !is_acknowledged && !newest_first {
                 return Err(self.gap_error(gap).await?);
@@ -192,7 +191,7 @@ impl JournalReader {
             None => None,
         };
         let next = end.map(|end| match all.iter().any(is_in_remaining_range) {
-            true => JournalCursor::AfterPage(end.journal_position, cursor_tag_for_event(&end)),
+            true => JournalCursor::AfterPage(end.journal_position, cursor_hash_for_event(&end)),
             false => JournalCursor::from_record(&end),
         });
         let records = match &filter.amount {
@@ -336,7 +335,7 @@ impl JournalReader {
             JournalCursor::Start => true,
             _ if is_injected(InjectedBug::ForeignCursorAccepted) => true,
             JournalCursor::AfterEvent(_, tag) | JournalCursor::AfterPage(_, tag) => {
-                self.journal.event_at(journal_position).await?.is_some_and(|event| cursor_tag_for_event(&event) == tag)
+                self.journal.event_at(journal_position).await?.is_some_and(|event| cursor_hash_for_event(&event) == tag)
             }
             JournalCursor::BetweenEvents(_, tag) => {
                 journal_position < self.follower.unread_event_position_min()
@@ -463,7 +462,7 @@ const fn is_data_loss(gap: &JournalGap) -> bool {
 
 /// Whether the reader receives all events in `gap`. This is the case if the missing events have been backfilled, and
 /// the reader started at the beginning of the journal.
-fn is_gap_harmless(gap: &JournalGap, position: Option<JournalCursor>) -> bool {
+fn is_gap_backfilled_for_reader(gap: &JournalGap, position: Option<JournalCursor>) -> bool {
     let from_first = matches!(
         position,
         None | Some(JournalCursor::Start | JournalCursor::LegacyPosition(0) | JournalCursor::AfterPage(..))

@@ -246,9 +246,9 @@ impl StatementService {
             // Advance log time so that a past period becomes final. If that fails, the statement is marked as not
             // final.
             drop(self.calendar.calibrate().await);
-            drop(self.calendar.advance_to(to).await);
+            drop(self.calendar.advance_log_time_to(to).await);
         }
-        drop(self.calendar.refresh().await);
+        drop(self.calendar.refresh_today().await);
         let head = self.signed_head().await?;
         self.wait_until_recorded(head.head.batch, &party).await?;
         let now = self.calendar.corrected_local_time().max(head.head.log_time.plus_millis(1));
@@ -269,7 +269,7 @@ impl StatementService {
         };
         let read = self.recorder.store.run(move |tables| {
             let batch = statement.head.head.batch;
-            if !tables.has_balances_after(&party, batch)? {
+            if !tables.knows_balances_after_batch(&party, batch)? {
                 let reason =
                     "the ledger was pruned or restored while the statement was being generated: retry the request";
                 return Ok(Err(Problem::new(ProblemKind::StaleRead, reason)));
@@ -282,7 +282,7 @@ impl StatementService {
             statement.load(tables, limit.unwrap_or(MOVEMENTS_MAX).min(MOVEMENTS_MAX)).map(|()| Ok(statement))
         });
         let mut statement = read.await??;
-        self.journal.check_verified()?;
+        self.journal.check_continuity_verified()?;
         if statement.has_more && limit.is_none() {
             let reason = format!(
                 "the statement would have more than {MOVEMENTS_MAX} movements: end it at {}, and begin the next \
@@ -352,7 +352,7 @@ impl StatementService {
     }
 
     async fn wait_until_recorded(&self, batch: u64, party: &Party) -> Result<(), Problem> {
-        self.journal.check_verified()?;
+        self.journal.check_continuity_verified()?;
         timeout(CATCH_UP_TIMEOUT, self.recorder.wait_until_recorded(batch, Some(party))).await.map_err(|_elapsed| {
             let cause =
                 self.recorder.status.borrow().last_error.as_ref().map(|problem| format!(" ({})", problem.message));

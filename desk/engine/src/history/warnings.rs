@@ -70,7 +70,7 @@ impl PruningWarnings {
         }
         // Query as of the previous batch, because a batch is validated against the references retained at that point.
         // The future is boxed, so that this rare call does not enlarge every instruction's task.
-        let cause = match Box::pin(self.pruned_references(batch.saturating_sub(1))).await {
+        let cause = match Box::pin(self.fetch_pruned_references(batch.saturating_sub(1))).await {
             Some(None) => return Vec::new(),
             Some(Some(pruned)) => {
                 parties.retain(|party| !self.follower.has_complete_history(party, pruned.before_batch.min(batch)));
@@ -89,7 +89,7 @@ impl PruningWarnings {
     }
 
     /// Returns which references the ledger has pruned as of `batch` or later, or `None` if the ledger does not respond.
-    async fn pruned_references(&self, batch: u64) -> Option<Option<ForgottenReferences>> {
+    async fn fetch_pruned_references(&self, batch: u64) -> Option<Option<ForgottenReferences>> {
         let mut retention = self.retention.lock().await;
         if retention.last_queried_at_batch >= Some(batch) {
             return Some(retention.pruned_references);

@@ -99,14 +99,17 @@ impl AttemptExecutor {
         let comparison = self.reconciler.reconcile_instructions(&attempt.instructions).await;
         is_outcome_pruned |= comparison.as_ref().is_err_and(|problem| problem.kind == ProblemKind::OutcomeUnknown);
         // Omit the details of a conflict, which could reveal the counterparty's holdings.
-        let failure =
-            if error.is_conflict() { format!("{} {}", error.code(), error.name()) } else { error.to_string() };
+        let failure = if error.is_ledger_state_conflict() {
+            format!("{} {}", error.code(), error.name())
+        } else {
+            error.to_string()
+        };
         // Detect a failure caused by key rotation. The instruction then waits for the party's new keys instead of being
         // suspended.
         let is_own = |entry: &QueuedInstruction| {
             entry.details.signers().iter().all(|party| self.dependencies.names.is_own_party(party))
         };
-        let is_rotation = error.is_retired_key()
+        let is_rotation = error.is_retired_key_rejection()
             || (matches!(error, EngineError::NoKey(_)) && attempt.instructions.iter().all(is_own));
         let suspension = match is_outcome_pruned {
             true => Some(
@@ -117,7 +120,7 @@ impl AttemptExecutor {
             false => (is_permanent_failure(&error) && !is_rotation && comparison == Ok(false))
                 .then(|| format!("the settlement attempt failed with {failure}")),
         };
-        sleep(if error.is_conflict() { CONFLICT_PAUSE } else { RETRY_PAUSE }).await;
+        sleep(if error.is_ledger_state_conflict() { CONFLICT_PAUSE } else { RETRY_PAUSE }).await;
         self.shared_book.with_book(|book| {
             for (entry, reason) in attempt.instructions.iter().filter_map(|entry| Some((entry, suspension.as_ref()?))) {
                 book.suspend(entry.serial_number, reason);
@@ -138,7 +141,7 @@ impl AttemptExecutor {
         let read = async {
             self.dependencies.control_log.catch_up().await?;
             self.dependencies.calendar.calibrate().await?;
-            self.dependencies.calendar.refresh().await?;
+            self.dependencies.calendar.refresh_today().await?;
             self.reconciler.refresh_controls(&attempt.instructions).await
         };
         let timeout_error = |_elapsed| Problem::new(ProblemKind::Unreachable, "the ledger is not responding");
@@ -238,9 +241,11 @@ impl AttemptExecutor {
 fn is_permanent_failure(error: &EngineError) -> bool {
     match error {
         EngineError::Rejected(rejection) => {
-            !error.is_conflict() || matches!(**rejection, Rejection::TermsSettled { .. })
+            !error.is_ledger_state_conflict() || matches!(**rejection, Rejection::TermsSettled { .. })
         }
-        EngineError::TransactionNotSent(reason) => !error.is_conflict() && !matches!(**reason, Unsettled::TooManyOpen),
+        EngineError::TransactionNotSent(reason) => {
+            !error.is_ledger_state_conflict() && !matches!(**reason, Unsettled::TooManyOpen)
+        }
         EngineError::NoKey(_) | EngineError::ReferenceTaken(_) => true,
         EngineError::Problem(_)
         | EngineError::ValidityTooLong(_)

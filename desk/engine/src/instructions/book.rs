@@ -26,7 +26,7 @@ use super::sums::{DailyInstructionTotals, TotalsContribution};
 use crate::history::names::NameRegistry;
 use crate::model::calendar::SettlementDate;
 use crate::model::control::{ApprovalStatus, BlockingReason};
-use crate::settle::gate::{Cancellation, SettlementGate};
+use crate::settle::stop_enforcer::{Cancellation, SettlementStopEnforcer};
 
 pub(super) use attempts::{AttemptKind, AttemptOperation, SettlementAttempt};
 
@@ -39,7 +39,7 @@ pub(super) struct OpenInstruction {
     pub(super) totals_contribution: TotalsContribution,
     /// The instruction's position in the funding queues. Both sides of a matched trade share one position if both are
     /// queued at this desk.
-    pub(super) rank: Option<QueueRank>,
+    pub(super) queue_rank: Option<QueueRank>,
     pub(super) attempt_in_flight: Option<AttemptKind>,
     /// Why the last attempt failed, unless the reason was insufficient funds.
     pub(super) last_attempt_error: Option<String>,
@@ -55,7 +55,7 @@ pub(super) struct OpenInstruction {
     offer_statuses_by_terms: BTreeMap<TermsId, (u64, bool)>,
     /// The terms id of a proposal that was made outside the queue with this instruction's reference and legs, if any.
     /// The proposal is also tracked in `offer_statuses_by_terms`.
-    proposed_terms: Option<TermsId>,
+    direct_proposal_terms_id: Option<TermsId>,
     /// The settled outcome of the instruction, if it cannot be applied yet because an offer with different terms must
     /// be withdrawn first.
     deferred_outcome: Option<QueuedOutcome>,
@@ -66,8 +66,8 @@ pub(super) struct OpenInstruction {
 impl OpenInstruction {
     /// Whether the instruction could settle at any time, because it has a settlement attempt in flight or an open
     /// offer.
-    pub(super) const fn may_settle(&self) -> bool {
-        self.attempt_in_flight.is_some() || self.instruction.is_offered
+    pub(super) const fn has_attempt_or_open_offer(&self) -> bool {
+        self.attempt_in_flight.is_some() || self.instruction.has_open_offer
     }
 
     fn open_offers(&self) -> impl Iterator<Item = TermsId> {
@@ -78,14 +78,14 @@ impl OpenInstruction {
 #[derive(Debug)]
 pub(super) struct InstructionBook {
     names: Arc<NameRegistry>,
-    settlement_gate: Arc<SettlementGate>,
+    stop_enforcer: Arc<SettlementStopEnforcer>,
     pub(super) now: LogTime,
     pub(super) today: SettlementDate,
     /// Today, or the next business day if the desk is closed.
     business_day: SettlementDate,
     /// Whether the open instructions have been reconciled with the journal since startup. Their states are not
     /// recomputed until then.
-    pub(super) is_started: bool,
+    pub(super) is_reconciled_with_journal: bool,
     pub(super) open_instructions: BTreeMap<u64, OpenInstruction>,
     pub(super) instruction_numbers_by_reference: BTreeMap<NoteId, u64>,
     pub(super) instruction_numbers_by_state: BTreeSet<(QueuedState, u64)>,
@@ -95,7 +95,7 @@ pub(super) struct InstructionBook {
     /// matched instruction, if any.
     offers_by_journal_position: BTreeMap<u64, (Offer, Option<u64>)>,
     offer_journal_positions_by_terms: BTreeMap<TermsId, u64>,
-    pub(super) queues: FundingQueues,
+    pub(super) funding_queues: FundingQueues,
     /// The instructions whose offers have to be withdrawn.
     instructions_awaiting_offer_withdrawal: BTreeSet<u64>,
     /// The instructions whose holds, approvals or amendments must be compared with the ledger, or written to it.
@@ -114,14 +114,14 @@ pub(super) struct InstructionBook {
 }
 
 impl InstructionBook {
-    pub(super) fn new(names: &Arc<NameRegistry>, gate: &Arc<SettlementGate>) -> Self {
+    pub(super) fn new(names: &Arc<NameRegistry>, stop_enforcer: &Arc<SettlementStopEnforcer>) -> Self {
         Self {
             names: Arc::clone(names),
-            settlement_gate: Arc::clone(gate),
+            stop_enforcer: Arc::clone(stop_enforcer),
             now: LogTime::ZERO,
             today: SettlementDate::default(),
             business_day: SettlementDate::default(),
-            is_started: false,
+            is_reconciled_with_journal: false,
             open_instructions: BTreeMap::new(),
             instruction_numbers_by_reference: BTreeMap::new(),
             instruction_numbers_by_state: BTreeSet::new(),
@@ -129,7 +129,7 @@ impl InstructionBook {
             unmatched_sides: UnmatchedSides::default(),
             offers_by_journal_position: BTreeMap::new(),
             offer_journal_positions_by_terms: BTreeMap::new(),
-            queues: FundingQueues::default(),
+            funding_queues: FundingQueues::default(),
             instructions_awaiting_offer_withdrawal: BTreeSet::new(),
             instructions_awaiting_publication: BTreeSet::new(),
             must_wake_publisher: false,
@@ -171,7 +171,7 @@ impl InstructionBook {
     pub(super) fn insert(&mut self, entry: QueuedInstruction) {
         let (number, contribution, recheck_on) =
             (entry.serial_number, TotalsContribution::new(&entry, entry.state), SettlementDate::default());
-        self.settlement_gate.lock_reference_states().queued_references.extend(entry.reference_ids());
+        self.stop_enforcer.lock_reference_states().queued_references.extend(entry.reference_ids());
         assert!(
             entry.outcome.is_none() && !self.open_instructions.contains_key(&number),
             "an instruction enters the book once, while it is open"
@@ -190,14 +190,14 @@ impl InstructionBook {
         let open = OpenInstruction {
             instruction: entry,
             totals_contribution: contribution,
-            rank,
+            queue_rank: rank,
             attempt_in_flight: attempt,
             last_attempt_error: failure,
             pending_change_count: pending_stops,
             is_in_unmatched_pool,
             recheck_date: recheck_on,
             offer_statuses_by_terms: offered_terms,
-            proposed_terms,
+            direct_proposal_terms_id: proposed_terms,
             deferred_outcome: deferred_end,
             waiters,
         };
@@ -282,11 +282,11 @@ impl InstructionBook {
         }
         self.instructions_awaiting_publication.remove(&number);
         entry.add_history_step(self.now, actor, event);
-        (entry.outcome, entry.matched_side, entry.is_offered) = (Some((end, self.now)), partner, false);
+        (entry.outcome, entry.matched_side, entry.has_open_offer) = (Some((end, self.now)), partner, false);
         for note in entry.reference_ids() {
             self.instruction_numbers_by_reference.remove(&note);
-            self.settlement_gate.daily_totals.release(note, false);
-            self.settlement_gate.lock_reference_states().queued_references.remove(&note);
+            self.stop_enforcer.daily_totals.release(note, false);
+            self.stop_enforcer.lock_reference_states().queued_references.remove(&note);
         }
         self.instruction_numbers_by_state.remove(&(contribution.state, number));
         self.instruction_numbers_by_recheck_date.remove(&(recheck_on, number));
@@ -324,7 +324,7 @@ impl InstructionBook {
     /// Recomputes the state of every instruction that is marked as stale, and returns the instructions that must be
     /// written to the store.
     pub(super) fn refresh_stale_instructions(&mut self) -> Vec<QueuedInstruction> {
-        while self.is_started
+        while self.is_reconciled_with_journal
             && let Some(number) = self.stale_instruction_numbers.pop_first()
         {
             self.end_if_finished(number);
@@ -390,7 +390,7 @@ impl InstructionBook {
             .find(|party| self.names.blocked_reason(party).is_some())
     }
 
-    fn may_proceed(&self, open: &OpenInstruction) -> bool {
+    fn is_eligible_to_settle(&self, open: &OpenInstruction) -> bool {
         self.blocking_state(&open.instruction).is_none()
             && open.pending_change_count == 0
             && open.instruction.last_settlement_date >= self.today
@@ -400,30 +400,31 @@ impl InstructionBook {
     /// Whether the instruction may be submitted. A hold release or an approval takes effect only once it is on the
     /// ledger, because another desk may have held or cancelled the instruction first.
     pub(super) fn may_submit(&self, open: &OpenInstruction) -> bool {
-        self.may_proceed(open) && !open.instruction.has_unpublished_controls()
+        self.is_eligible_to_settle(open) && !open.instruction.has_unpublished_controls()
     }
 
     /// Whether the instruction's offer may stay open. The offer must be withdrawn if the instruction is blocked from
     /// settling, the terms differ, or the buyer has proposed the trade itself.
     fn may_keep_offer_open(&self, open: &OpenInstruction) -> bool {
         let terms = open.instruction.terms().id();
-        let is_expected = |offered_terms| offered_terms == open.proposed_terms.unwrap_or(terms);
-        let is_needed = open.instruction.matched_side.is_none() || open.proposed_terms.is_some();
-        self.may_proceed(open) && is_needed && open.open_offers().all(is_expected)
+        let is_expected = |offered_terms| offered_terms == open.direct_proposal_terms_id.unwrap_or(terms);
+        let is_needed = open.instruction.matched_side.is_none() || open.direct_proposal_terms_id.is_some();
+        self.is_eligible_to_settle(open) && is_needed && open.open_offers().all(is_expected)
     }
 
     fn end_if_finished(&mut self, number: u64) {
         let instruction_without_offer =
-            self.open_instructions.get_mut(&number).filter(|open| !open.instruction.is_offered);
+            self.open_instructions.get_mut(&number).filter(|open| !open.instruction.has_open_offer);
         if let Some(deferred_end) = instruction_without_offer.and_then(|open| open.deferred_outcome.take()) {
             return self.end_instruction(number, DESK_ACTOR, deferred_end);
         }
-        let idle = self.open_instructions.get(&number).filter(|open| !open.may_settle());
+        let idle = self.open_instructions.get(&number).filter(|open| !open.has_attempt_or_open_offer());
         if let Some(by) = idle.and_then(|open| open.instruction.merged_control_state().cancelled_by) {
             return self.end_instruction(number, &by, QueuedOutcome::Cancelled(by.clone()));
         }
-        let is_late =
-            |open: &&OpenInstruction| open.instruction.last_settlement_date < self.today && !open.may_settle();
+        let is_late = |open: &&OpenInstruction| {
+            open.instruction.last_settlement_date < self.today && !open.has_attempt_or_open_offer()
+        };
         if let Some(state) = self.open_instructions.get(&number).filter(is_late).map(|open| open.instruction.state) {
             self.end_instruction(number, DESK_ACTOR, QueuedOutcome::Expired(state));
         }
@@ -494,7 +495,7 @@ impl InstructionBook {
     fn update_queue_entry(&mut self, number: u64, members: &[u64]) {
         let open: Vec<&OpenInstruction> =
             members.iter().filter_map(|member| self.open_instructions.get(member)).collect();
-        let is_ready = open.iter().all(|open| self.may_submit(open) && !open.may_settle())
+        let is_ready = open.iter().all(|open| self.may_submit(open) && !open.has_attempt_or_open_offer())
             && self.blocked_signer(members).is_none();
         let priority = open.iter().map(|open| open.instruction.details.priority).min();
         let rank = priority.zip(members.iter().copied().min()).filter(|_| is_ready);
@@ -503,24 +504,24 @@ impl InstructionBook {
             |leg: &Leg| FundingNeed { account: (leg.payer, leg.asset), quantity: leg.quantity.minor_units() };
         let queue_entry = queue_entry.map(|(rank, legs)| (rank, legs.iter().map(funding_need_of).collect::<Vec<_>>()));
         if let Some((rank, needs)) = &queue_entry
-            && self.queues.funding_needs(*rank) == Some(needs)
+            && self.funding_queues.funding_needs(*rank) == Some(needs)
         {
             return;
         }
         members.iter().for_each(|member| self.dequeue(*member));
         if let Some((rank, needs)) = queue_entry {
-            self.queues.insert(rank, needs);
-            members
-                .iter()
-                .for_each(|member| _ = self.open_instructions.entry(*member).and_modify(|open| open.rank = Some(rank)));
+            self.funding_queues.insert(rank, needs);
+            members.iter().for_each(|member| {
+                _ = self.open_instructions.entry(*member).and_modify(|open| open.queue_rank = Some(rank))
+            });
         }
     }
 
     fn dequeue(&mut self, number: u64) {
-        let Some(rank) = self.open_instructions.get(&number).and_then(|open| open.rank) else { return };
-        self.queues.remove(rank);
+        let Some(rank) = self.open_instructions.get(&number).and_then(|open| open.queue_rank) else { return };
+        self.funding_queues.remove(rank);
         for member in self.instructions_settling_together(number) {
-            self.open_instructions.entry(member).and_modify(|open| open.rank = None);
+            self.open_instructions.entry(member).and_modify(|open| open.queue_rank = None);
         }
     }
 
@@ -529,14 +530,14 @@ impl InstructionBook {
         let members = self.instructions_settling_together(entry.serial_number);
         let blocking_state =
             members.iter().find_map(|member| self.blocking_state(&self.open_instructions.get(member)?.instruction));
-        match (blocking_state, open.rank) {
+        match (blocking_state, open.queue_rank) {
             _ if open.attempt_in_flight.is_some() => QueuedState::Settling,
-            _ if entry.is_offered && self.may_keep_offer_open(open) => QueuedState::Unmatched,
-            _ if entry.is_offered => QueuedState::Settling,
+            _ if entry.has_open_offer && self.may_keep_offer_open(open) => QueuedState::Unmatched,
+            _ if entry.has_open_offer => QueuedState::Settling,
             (Some(blocking_state), _) => blocking_state,
             (None, _) if self.blocked_signer(&members).is_some() => QueuedState::OnHold,
             (None, _) if open.is_in_unmatched_pool && !entry.needs_offer() => QueuedState::Unmatched,
-            (None, Some(rank)) if self.queues.is_unfunded(rank) => QueuedState::LackingFunds,
+            (None, Some(rank)) if self.funding_queues.is_unfunded(rank) => QueuedState::LackingFunds,
             (None, _) => QueuedState::Settling,
         }
     }
@@ -545,7 +546,7 @@ impl InstructionBook {
         let Some((state, must_retract)) = self.open_instructions.get(&number).map(|open| {
             (
                 self.compute_state(open),
-                open.instruction.is_offered && open.attempt_in_flight.is_none() && !self.may_keep_offer_open(open),
+                open.instruction.has_open_offer && open.attempt_in_flight.is_none() && !self.may_keep_offer_open(open),
             )
         }) else {
             return;

@@ -199,7 +199,7 @@ impl ChangeProcessor {
             if !catches_up_first {
                 self.read_changes_from_other_desks(before.clone()).await;
             }
-            self.shared_book.wait_until(number, |open| !open.may_settle()).await;
+            self.shared_book.wait_until(number, |open| !open.has_attempt_or_open_offer()).await;
         }
         let is_applied = self.shared_book.with_book(|book| {
             book.mark_stale(number).map(|open| open.pending_change_count -= stops).is_some_and(|()| {
@@ -257,8 +257,8 @@ impl ChangeProcessor {
                 book.edit(number, actor_name, HistoryEvent::amended(amendment), |entry| {
                     (entry.details, entry.version) = (after.details, after.version);
                     if has_new_terms {
-                        (entry.tolerance, entry.is_counterparty_remote, entry.last_settlement_date) =
-                            (after.tolerance, after.is_counterparty_remote, after.last_settlement_date);
+                        (entry.cash_tolerance, entry.is_counterparty_remote, entry.last_settlement_date) =
+                            (after.cash_tolerance, after.is_counterparty_remote, after.last_settlement_date);
                         (entry.approval, entry.file_id) = (after.approval, after.file_id);
                         entry.author_token_names.extend(
                             (!entry.author_token_names.iter().any(|author| author == actor_name))
@@ -304,8 +304,8 @@ impl ChangeProcessor {
         }
         if let QueuedChange::Amend(amendment) = change {
             // If the ledger is unreachable, its last known date is used.
-            drop(self.dependencies.calendar.refresh().await);
-            self.dependencies.settlement_gate.daily_totals.refresh(&self.dependencies.settlement_gate.rules()).await?;
+            drop(self.dependencies.calendar.refresh_today().await);
+            self.dependencies.stop_enforcer.daily_totals.refresh(&self.dependencies.stop_enforcer.rules()).await?;
 
             after.details = self.parser.parse_amendment(before.details.clone(), amendment, is_dry_run).await?;
             if after.details == before.details {

@@ -15,9 +15,9 @@ use crate::history::lookup::SettlementLookup;
 use crate::history::names::NameRegistry;
 use crate::history::view::SettlementPresenter;
 use crate::settle::control_log::ControlLog;
-use crate::settle::gate::SettlementGate;
 use crate::settle::proposals::ProposalService;
 use crate::settle::settler::Settler;
+use crate::settle::stop_enforcer::SettlementStopEnforcer;
 
 /// The engine components that the instruction service uses.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct InstructionDependencies {
     pub(crate) outbox: Outbox,
     pub(crate) control_log: Arc<ControlLog>,
     pub(crate) calendar: Arc<Calendar>,
-    pub(crate) settlement_gate: Arc<SettlementGate>,
+    pub(crate) stop_enforcer: Arc<SettlementStopEnforcer>,
     pub(crate) journal: Arc<Journal>,
     pub(crate) names: Arc<NameRegistry>,
     pub(crate) assets: Arc<AssetCache>,

@@ -108,7 +108,7 @@ pub(super) struct InstructionDetails {
     pub(super) date: Option<SettlementDate>,
     pub(super) last_settlement_date: Option<SettlementDate>,
     pub(super) priority: u8,
-    pub(super) tolerance: Option<Quantity>,
+    pub(super) cash_tolerance: Option<Quantity>,
 }
 
 impl InstructionDetails {
@@ -163,12 +163,12 @@ pub(super) struct QueuedInstruction {
     pub(super) reference: SettlementReference,
     pub(super) details: InstructionDetails,
     /// The digest of the original details, which identifies a resubmission even after an amendment.
-    pub(super) original_digest: [u8; 32],
+    pub(super) original_details_digest: [u8; 32],
     /// The instruction's version, which starts at 1 and increases with each amendment.
     pub(super) version: u32,
     /// The last day on which settlement is attempted: the date given in `details`, or else the default.
     pub(super) last_settlement_date: SettlementDate,
-    pub(super) tolerance: Quantity,
+    pub(super) cash_tolerance: Quantity,
     /// Whether the counterparty submits its side of the trade at another desk.
     pub(super) is_counterparty_remote: bool,
     /// The id of the file that the instruction came from.
@@ -181,7 +181,7 @@ pub(super) struct QueuedInstruction {
     /// The matched side of the trade, with the counterparty's reference.
     pub(super) matched_side: Option<(SideId, SettlementReference)>,
     /// Whether the instruction's offer is open on the ledger.
-    pub(super) is_offered: bool,
+    pub(super) has_open_offer: bool,
     /// The instruction's last stored state. The transient state `settling` is stored only as the initial value.
     pub(super) state: QueuedState,
     /// The instruction's final outcome and the time at which the desk learned of it, or `None` while the instruction is
@@ -264,7 +264,7 @@ impl QueuedInstruction {
             is_buyer: self.details.is_purchase(),
             security,
             cash,
-            tolerance: self.tolerance,
+            cash_tolerance: self.cash_tolerance,
             date: self.details.date,
             own_reference_hash: reference_hash(&self.reference),
             common_reference_hash: self.details.common_reference.as_ref().map(reference_hash),
@@ -274,8 +274,10 @@ impl QueuedInstruction {
     /// Returns the legs with the cash increased by the full tolerance.
     pub(super) fn legs_with_tolerance(&self) -> Vec<Leg> {
         let Leg { quantity, .. } = self.details.delivered_leg;
-        let deliver =
-            Leg { quantity: quantity.checked_add(self.tolerance).unwrap_or(quantity), ..self.details.delivered_leg };
+        let deliver = Leg {
+            quantity: quantity.checked_add(self.cash_tolerance).unwrap_or(quantity),
+            ..self.details.delivered_leg
+        };
         [deliver].into_iter().chain(self.details.received_leg).collect()
     }
 
@@ -294,7 +296,7 @@ impl QueuedInstruction {
             let own_leg = self.details.delivered_leg;
             let difference = leg.quantity.minor_units().abs_diff(own_leg.quantity.minor_units());
             Leg { quantity: own_leg.quantity, ..*leg } == own_leg
-                && (difference <= self.tolerance.minor_units().unsigned_abs()
+                && (difference <= self.cash_tolerance.minor_units().unsigned_abs()
                     || is_injected(InjectedBug::ToleranceUnlimited))
         };
         record.status() == SettlementStatus::Settled

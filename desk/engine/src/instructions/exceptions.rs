@@ -20,7 +20,7 @@ use crate::model::record::SettlementStatus;
 const INSTRUCTIONS_PER_READ: usize = 256;
 /// The pause after a scan of all cancelled instructions, as a multiple of the scan's duration. The pause is at least
 /// [`SCAN_PAUSE_MIN`].
-const SCAN_PAUSE_FACTOR: u32 = 100;
+const SCAN_PAUSE_TO_WORK_RATIO: u32 = 100;
 const SCAN_PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// Finds cancelled instructions whose references have settled.
@@ -39,7 +39,7 @@ impl CancellationAuditor {
             if let Err(problem) = self.check_cancelled_instructions().await {
                 tracing::warn!(%problem, "cancelled instructions cannot be compared with the journal");
             }
-            sleep(SCAN_PAUSE_MIN.max(started_at.elapsed() * SCAN_PAUSE_FACTOR)).await;
+            sleep(SCAN_PAUSE_MIN.max(started_at.elapsed() * SCAN_PAUSE_TO_WORK_RATIO)).await;
             drop(last_written_batch.changed().await);
         }
     }

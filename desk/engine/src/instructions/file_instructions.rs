@@ -30,7 +30,7 @@ use crate::model::caller::Caller;
 use crate::model::control::{ApprovalStatus, HoldSource};
 use crate::model::request::{Amendment, QueuedAction, QueuedChange};
 use crate::model::visibility::Visibility;
-use crate::settle::gate::ReferenceGuard;
+use crate::settle::stop_enforcer::ReferenceGuard;
 
 /// The number of instructions per read from the store.
 const INSTRUCTIONS_PER_READ: usize = 1_000;
@@ -121,11 +121,11 @@ impl FileLineTerms {
             common_reference,
             date,
             last_settlement_date: last_day,
-            tolerance,
+            cash_tolerance: tolerance,
             priority: DEFAULT_PRIORITY,
             ..entry.details.clone()
         };
-        self.overlay_on(&blank).is_some_and(|first| first.digest() == entry.original_digest)
+        self.overlay_on(&blank).is_some_and(|first| first.digest() == entry.original_details_digest)
     }
 }
 
@@ -176,7 +176,7 @@ impl FileChangeProcessor {
         &self,
         reference: SettlementReference,
     ) -> Result<Vec<(Party, u64)>, Problem> {
-        let users = self.shared_book.store.parties_using_reference(reference.clone()).await?;
+        let users = self.shared_book.store.parties_and_numbers_for_reference(reference.clone()).await?;
         let numbers = self
             .instruction_numbers_for_references(users.iter().map(|(party, _)| (*party, reference.clone())).collect())
             .await?;
@@ -288,7 +288,7 @@ impl FileChangeProcessor {
     }
 
     /// Returns the current view of an instruction, and whether its party is the buyer in a trade.
-    pub(crate) async fn instruction_view_for_report(
+    pub(crate) async fn instruction_view_and_is_buyer(
         &self,
         visibility: &Visibility,
         number: u64,

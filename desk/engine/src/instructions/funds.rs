@@ -13,11 +13,11 @@ use tokio::time::Instant;
 const CONCURRENT_READS_MAX: usize = 8;
 /// The pause before rereading a balance after incoming funds, as a multiple of the duration of a read. The pause keeps
 /// rereads from slowing payments down.
-const REREAD_PAUSE_FACTOR: u32 = 9;
+const REREAD_PAUSE_TO_WORK_RATIO: u32 = 9;
 /// The pause before a periodic reread of a balance, as a multiple of the duration of a read.
-const PERIODIC_REREAD_PAUSE_FACTOR: u32 = 99;
+const PERIODIC_REREAD_PAUSE_TO_WORK_RATIO: u32 = 99;
 /// The cap on the estimated duration of a party's balance reads, used until a second read has been timed.
-const FIRST_READ_ESTIMATE_MAX: Duration = Duration::from_millis(100);
+const FIRST_READ_DURATION_ESTIMATE_MAX: Duration = Duration::from_millis(100);
 /// The minimum pause before a reread that is not urgent.
 const REREAD_PAUSE_MIN: Duration = Duration::from_millis(50);
 
@@ -49,9 +49,9 @@ struct PartyFunds {
     last_read_duration: Option<Duration>,
     /// The time at which the last balance read finished, and the estimated duration of a read. Together they determine
     /// the pause before the next read.
-    last_read_time_and_cost: Option<(Instant, Duration)>,
+    last_read_end_and_estimated_duration: Option<(Instant, Duration)>,
     /// The assets that the party's instructions have needed.
-    assets: BTreeSet<AssetType>,
+    watched_assets: BTreeSet<AssetType>,
 }
 
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ impl FundsTracker {
     pub(super) fn watch(&mut self, (party, asset): Account) {
         let funds = self.funds_by_party.entry(party).or_default();
         funds.pending_debit_count += 1;
-        funds.assets.insert(asset);
+        funds.watched_assets.insert(asset);
         self.parties_needing_urgent_read.insert(party);
     }
 
@@ -119,7 +119,7 @@ impl FundsTracker {
 
     /// Schedules a new read of the account's balance, because the account may have received funds.
     pub(super) fn mark_stale(&mut self, (party, asset): Account) {
-        if self.funds_by_party.get(&party).is_some_and(|funds| funds.assets.contains(&asset)) {
+        if self.funds_by_party.get(&party).is_some_and(|funds| funds.watched_assets.contains(&asset)) {
             self.stale_parties.insert(party);
         }
     }
@@ -149,14 +149,14 @@ impl FundsTracker {
         let is_idle =
             |party: &&Party| self.funds_by_party.get(party).is_some_and(|funds| funds.balance_read_in_flight.is_none());
         let has_pause_elapsed = |party: &Party, factor: u32| {
-            let throttle = self.funds_by_party.get(party).and_then(|funds| funds.last_read_time_and_cost);
+            let throttle = self.funds_by_party.get(party).and_then(|funds| funds.last_read_end_and_estimated_duration);
             throttle.is_none_or(|(since, cost)| since + (cost * factor).max(REREAD_PAUSE_MIN) <= now)
         };
-        let stale = self.stale_parties.iter().filter(|party| has_pause_elapsed(party, REREAD_PAUSE_FACTOR));
+        let stale = self.stale_parties.iter().filter(|party| has_pause_elapsed(party, REREAD_PAUSE_TO_WORK_RATIO));
         let swept = self
             .parties_needing_periodic_read
             .iter()
-            .filter(|party| has_pause_elapsed(party, PERIODIC_REREAD_PAUSE_FACTOR));
+            .filter(|party| has_pause_elapsed(party, PERIODIC_REREAD_PAUSE_TO_WORK_RATIO));
         let due_parties: BTreeSet<Party> =
             self.parties_needing_urgent_read.iter().chain(stale).chain(swept).filter(is_idle).copied().collect();
         let mut due_parties = Vec::from_iter(due_parties);
@@ -184,8 +184,9 @@ impl FundsTracker {
                 unreflected.into_iter().for_each(|(asset, quantity)| *free.entry(asset).or_default() -= quantity);
                 (funds.free_amounts, funds.last_balance_read_number) = (Some(free), tick);
                 // Take the faster of the last two reads, because a single slow read usually indicates an outage.
-                let cost = duration.min(funds.last_read_duration.replace(duration).unwrap_or(FIRST_READ_ESTIMATE_MAX));
-                funds.last_read_time_and_cost = Some((Instant::now(), cost));
+                let cost = duration
+                    .min(funds.last_read_duration.replace(duration).unwrap_or(FIRST_READ_DURATION_ESTIMATE_MAX));
+                funds.last_read_end_and_estimated_duration = Some((Instant::now(), cost));
             }
             None => _ = self.parties_needing_urgent_read.insert(party),
         }

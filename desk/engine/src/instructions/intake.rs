@@ -24,7 +24,7 @@ use crate::model::caller::Caller;
 use crate::model::control::{ApprovalStatus, ControlChain, HoldSource};
 use crate::model::record::SettlementRecord;
 use crate::model::request::QueuedRequest;
-use crate::settle::gate::ReferenceGuard;
+use crate::settle::stop_enforcer::ReferenceGuard;
 
 /// The maximum number of open instructions. Each takes about three kilobytes of memory.
 const OPEN_INSTRUCTIONS_MAX: usize = 500_000;
@@ -256,10 +256,10 @@ impl InstructionIntake {
         let entry = QueuedInstruction {
             serial_number: 0,
             reference,
-            original_digest: details.digest(),
+            original_details_digest: details.digest(),
             version: 1,
             last_settlement_date: SettlementDate::default(),
-            tolerance: Quantity::ZERO,
+            cash_tolerance: Quantity::ZERO,
             is_counterparty_remote: !self.dependencies.names.is_own_party(&details.counterparty()),
             file_id: request.file,
             approval: if request.needs_approval { ApprovalStatus::Pending } else { ApprovalStatus::NotNeeded },
@@ -267,7 +267,7 @@ impl InstructionIntake {
             desk_hold: None,
             controls: InstructionControls::default(),
             matched_side: None,
-            is_offered: false,
+            has_open_offer: false,
             state: QueuedState::Settling,
             outcome: None,
             history: Vec::new(),
@@ -307,7 +307,7 @@ impl InstructionIntake {
         entry.restrict_to_initial_terms(now);
         hold.iter().for_each(|source| entry.place_hold(Actor::from_caller(caller, *source), now));
         let pending_cancellation = entry.reference_ids().iter().find_map(|it| {
-            self.dependencies.settlement_gate.lock_reference_states().pending_cancellations.get(it).cloned()
+            self.dependencies.stop_enforcer.lock_reference_states().pending_cancellations.get(it).cloned()
         });
         pending_cancellation.iter().for_each(|it| entry.cancel(&it.cancelled_by, now));
     }
@@ -317,9 +317,9 @@ impl InstructionIntake {
     async fn catch_up(&self) -> Result<(), Problem> {
         if self.dependencies.follower.outage_reason().is_none() {
             drop(timeout(CATCH_UP_TIMEOUT, self.dependencies.control_log.catch_up()).await);
-            drop(self.dependencies.calendar.refresh().await);
+            drop(self.dependencies.calendar.refresh_today().await);
         }
-        self.dependencies.settlement_gate.daily_totals.refresh(&self.dependencies.settlement_gate.rules()).await
+        self.dependencies.stop_enforcer.daily_totals.refresh(&self.dependencies.stop_enforcer.rules()).await
     }
 
     /// Decides whether a parsed instruction is new or a resubmission. `existing` lists the numbers of the instructions
@@ -351,7 +351,7 @@ impl InstructionIntake {
 /// because the reference is taken.
 fn check_resubmission(existing: &QueuedInstruction, new: &QueuedInstruction) -> Result<u64, EngineError> {
     if existing.reference == new.reference
-        && (existing.original_digest == new.original_digest || existing.details == new.details)
+        && (existing.original_details_digest == new.original_details_digest || existing.details == new.details)
     {
         return Ok(existing.serial_number);
     }

@@ -59,7 +59,7 @@ pub(super) struct TradeSide {
     pub(super) security: Leg,
     pub(super) cash: Leg,
     /// The cash difference that a buyer accepts. Zero for a seller.
-    pub(super) tolerance: Quantity,
+    pub(super) cash_tolerance: Quantity,
     pub(super) date: Option<SettlementDate>,
     /// The hash of the party's own reference.
     pub(super) own_reference_hash: u64,
@@ -104,7 +104,7 @@ impl TradeSide {
     }
 
     const fn inexact_match_key(&self) -> InexactMatchKey {
-        (self.cash.quantity, self.tolerance, self.date, self.common_reference_hash.is_some())
+        (self.cash.quantity, self.cash_tolerance, self.date, self.common_reference_hash.is_some())
     }
 
     /// Returns the side's reference hashes, starting with the common reference.
@@ -113,14 +113,14 @@ impl TradeSide {
     }
 
     fn is_within_tolerance(&self, cash: Quantity, tolerance: Quantity) -> bool {
-        let tolerance_max = self.tolerance.max(tolerance).minor_units().unsigned_abs();
+        let tolerance_max = self.cash_tolerance.max(tolerance).minor_units().unsigned_abs();
         self.cash.quantity.minor_units().abs_diff(cash.minor_units()) <= tolerance_max
             || is_injected(InjectedBug::ToleranceUnlimited)
     }
 
     fn differences(&self, other: &Self) -> impl Iterator<Item = SideField> + use<> {
         let is_cash_equal =
-            self.cash.asset == other.cash.asset && self.is_within_tolerance(other.cash.quantity, other.tolerance);
+            self.cash.asset == other.cash.asset && self.is_within_tolerance(other.cash.quantity, other.cash_tolerance);
         let fields = [
             (SideField::Direction, self.is_buyer == other.is_buyer),
             (SideField::Security, self.security.asset != other.security.asset),

@@ -39,11 +39,11 @@ const DEBOUNCE_DELAY: Duration = Duration::from_millis(10);
 const BALANCE_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long netting waits after the last incoming payment before it assumes that no related payments follow. The first
 /// value applies to an idle desk, and the second to a busy desk.
-const FUNDING_QUIET_PERIODS: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(400)];
+const FUNDING_QUIET_PERIODS_IDLE_AND_BUSY: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(400)];
 /// The polling interval while netting waits for balances to be read.
 const FUNDS_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The pause after a netting run that found nothing to net, as a multiple of the run's duration.
-const EMPTY_RUN_PAUSE_FACTOR: u32 = 3;
+const EMPTY_RUN_PAUSE_TO_WORK_RATIO: u32 = 3;
 /// Chooses and submits netting sets.
 #[derive(Debug)]
 pub(super) struct NettingTask {
@@ -58,7 +58,7 @@ impl NettingTask {
         loop {
             self.wait_until_netting_is_due(next_run_at).await;
             if was_stale {
-                self.shared_book.with_book(|book| book.queues.pause_gross_settlement());
+                self.shared_book.with_book(|book| book.funding_queues.pause_gross_settlement());
             }
             let started_at = Instant::now();
             self.shared_book.netting.is_solver_running.store(true, Ordering::Relaxed);
@@ -67,18 +67,19 @@ impl NettingTask {
                 // Resume gross settlement only if it was paused before this netting run began. A later pause must stay
                 // in effect, because it is for settlements that this run has not examined.
                 if is_gross_paused {
-                    if sets.is_empty() && book.queues.funds_last_received_at().is_some() {
-                        book.queues
-                            .ignore_funding_until(Instant::now() + started_at.elapsed() * EMPTY_RUN_PAUSE_FACTOR);
+                    if sets.is_empty() && book.funding_queues.funds_last_received_at().is_some() {
+                        book.funding_queues.suppress_pause_on_funding_until(
+                            Instant::now() + started_at.elapsed() * EMPTY_RUN_PAUSE_TO_WORK_RATIO,
+                        );
                     }
-                    book.queues.resume_gross_settlement();
+                    book.funding_queues.resume_gross_settlement();
                 }
                 sets.iter().map(|set| book.begin_netting(set)).collect()
             });
             self.shared_book.netting.is_solver_running.store(false, Ordering::Relaxed);
             was_stale = attempts.iter().any(Option::is_none);
             next_run_at =
-                Instant::now() + started_at.elapsed() * if sets.is_empty() { EMPTY_RUN_PAUSE_FACTOR } else { 0 };
+                Instant::now() + started_at.elapsed() * if sets.is_empty() { EMPTY_RUN_PAUSE_TO_WORK_RATIO } else { 0 };
             for (attempt, set) in attempts.into_iter().zip(sets).filter_map(|(attempt, set)| Some((attempt?, set))) {
                 drop(seams::tasks::spawn(Arc::clone(self).run_netting_attempt(attempt, set)));
             }
@@ -94,9 +95,9 @@ impl NettingTask {
                 (Instant::now(), self.shared_book.netting.backoff().map(|backoff| backoff.retry_at));
             let (may_net, is_gross_paused) = self.shared_book.with_book(|book| {
                 if backoff_until > Some(now) {
-                    book.queues.resume_gross_settlement();
+                    book.funding_queues.resume_gross_settlement();
                 }
-                (book.queues.has_netting_work(), book.queues.is_gross_settlement_paused())
+                (book.funding_queues.has_netting_work(), book.funding_queues.is_gross_settlement_paused())
             });
             if !may_net {
                 self.shared_book.netting.work_available_signal.notified().await;
@@ -116,7 +117,7 @@ impl NettingTask {
         let funds_are_read = async {
             while self
                 .shared_book
-                .with_book(|book| book.queues.is_gross_settlement_paused() && !self.are_funds_known(book))
+                .with_book(|book| book.funding_queues.is_gross_settlement_paused() && !self.are_funds_known(book))
             {
                 sleep(FUNDS_POLL_INTERVAL).await;
             }
@@ -125,7 +126,8 @@ impl NettingTask {
         let can_reserve = |leg: &Leg| self.dependencies.settler.can_swap([leg.asset; 2]);
         let window = self.shared_book.with_book(|book| book.collect_netting_input(can_reserve));
         let Ok(units) = self.unit_values(&window).await else {
-            self.shared_book.with_book(|book| book.queues.mark_for_netting(window.candidates.iter().map(|it| it.rank)));
+            self.shared_book
+                .with_book(|book| book.funding_queues.mark_for_netting(window.candidates.iter().map(|it| it.rank)));
             return (window.is_gross_settlement_paused, Vec::new());
         };
         let rules = NettingRules {
@@ -134,7 +136,7 @@ impl NettingTask {
                 .dependencies
                 .client
                 .separates_counterparties()
-                .then(|| self.dependencies.settlement_gate.rules().netting_groups.clone()),
+                .then(|| self.dependencies.stop_enforcer.rules().netting_groups.clone()),
             trades_max: self.shared_book.netting.backoff().map_or(NETTING_TRADES_MAX, |backoff| backoff.trades_max),
             deadline: Instant::now() + SOLVER_TIMEOUT,
         };
@@ -145,13 +147,13 @@ impl NettingTask {
     }
 
     fn are_funds_known(&self, book: &InstructionBook) -> bool {
-        let quiet =
-            FUNDING_QUIET_PERIODS[usize::from(book.attempts_in_flight > 0 || self.dependencies.settler.is_busy())];
-        book.queues.has_balances_for_new_settlements()
+        let quiet = FUNDING_QUIET_PERIODS_IDLE_AND_BUSY
+            [usize::from(book.attempts_in_flight > 0 || self.dependencies.settler.has_instructions_in_flight())];
+        book.funding_queues.has_balances_for_new_settlements()
             && book
-                .queues
+                .funding_queues
                 .funds_last_received_at()
-                .is_none_or(|last| last.elapsed() >= quiet && book.queues.funds.is_up_to_date())
+                .is_none_or(|last| last.elapsed() >= quiet && book.funding_queues.funds.is_up_to_date())
     }
 
     async fn unit_values(&self, netting_input: &NettingInput) -> Result<BTreeMap<AssetType, UnitValue>, Problem> {
@@ -166,7 +168,7 @@ impl NettingTask {
             .flat_map(|it| &it.legs)
             .map(|leg| leg.asset)
             .collect();
-        let (rules, mut units) = (self.dependencies.settlement_gate.rules(), BTreeMap::new());
+        let (rules, mut units) = (self.dependencies.stop_enforcer.rules(), BTreeMap::new());
         for asset in assets {
             let decimals = self.dependencies.assets.description(&asset).await?.map_or(0, |it| it.decimals);
             units.insert(

@@ -64,7 +64,7 @@ impl NettingState {
         let mut backoff = self.backoff();
         let pause = backoff.map_or(INITIAL_BACKOFF, |previous| (previous.pause * 2).min(BACKOFF_MAX));
         let is_too_large = trade.is_none()
-            && !error.is_conflict()
+            && !error.is_ledger_state_conflict()
             && matches!(error, EngineError::TransactionNotSent(_) | EngineError::Rejected(_));
         let previous = backoff.map_or(NETTING_TRADES_MAX, |previous| previous.trades_max);
         let trades_max = if is_too_large { (trades * 3 / 4).max(2) } else { previous };

@@ -38,7 +38,7 @@ impl Offer {
             is_buyer,
             security,
             cash,
-            tolerance: Quantity::ZERO,
+            cash_tolerance: Quantity::ZERO,
             date,
             own_reference_hash,
             common_reference_hash,

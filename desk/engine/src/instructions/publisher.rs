@@ -22,7 +22,7 @@ use super::state::{RETRY_PAUSE, SharedInstructionBook};
 use crate::base::error::EngineError;
 use crate::model::control::{ControlChain, LocalControlState, SettlementControlState};
 use crate::settle::control_log::MarkerContent;
-use crate::settle::gate::Cancellation;
+use crate::settle::stop_enforcer::Cancellation;
 
 /// The maximum number of instructions whose changes are published on the ledger at once. The same limit applies
 /// separately to cancellations.
@@ -37,7 +37,7 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 const CONFLICT_PAUSE_MS_MAX: u64 = 100;
 
 /// The notice that is added to a response if the change is not yet recorded on the ledger.
-pub(crate) const LOCAL_ONLY_NOTICE: &str =
+pub(crate) const UNPUBLISHED_CHANGE_NOTICE: &str =
     "Other desks cannot see this change until it is recorded on the ledger. This desk keeps retrying";
 
 /// A marker (an on-ledger record of a reference's holds, approval and cancellation) to publish: its party, its sequence
@@ -73,7 +73,7 @@ impl ControlPublisher {
             });
             let cancellations: Vec<Cancellation> = self
                 .dependencies
-                .settlement_gate
+                .stop_enforcer
                 .lock_reference_states()
                 .pending_cancellations
                 .values()
@@ -92,7 +92,7 @@ impl ControlPublisher {
             }
             match Box::pin(self.publish_batch(&entries, cancellations)).await {
                 Ok(()) => {}
-                Err(error) if error.is_conflict() => {
+                Err(error) if error.is_ledger_state_conflict() => {
                     sleep(Duration::from_millis(self.dependencies.client.nonce() % CONFLICT_PAUSE_MS_MAX)).await
                 }
                 Err(error) => {
@@ -201,7 +201,7 @@ impl ControlPublisher {
             // Remove the pending cancellation unless a later request has replaced it, because that request must still
             // be published.
             if let Entry::Occupied(pending) =
-                self.dependencies.settlement_gate.lock_reference_states().pending_cancellations.entry(subject)
+                self.dependencies.stop_enforcer.lock_reference_states().pending_cancellations.entry(subject)
                 && pending.get().revision == cancellation.revision
             {
                 pending.remove();

@@ -132,7 +132,7 @@ impl FundingQueues {
         let shortfall = |need: &FundingNeed| {
             let free = self.funds.free_balance(&need.account).unwrap_or_default();
             let first_rank = self.queue(&need.account).and_then(|queue| queue.settlements_by_rank.first().copied());
-            let first_rank = first_rank.into_iter().chain(self.first_earmark(&need.account)).min();
+            let first_rank = first_rank.into_iter().chain(self.first_earmark_holder(&need.account)).min();
             Shortfall {
                 funding_need: *need,
                 free_balance: free,
@@ -156,7 +156,7 @@ impl FundingQueues {
         (self.has_new_balances, self.netting_triggers.has_new_balances) = (true, true);
     }
 
-    pub(super) fn has_changed(&self) -> bool {
+    pub(super) fn has_scheduling_work(&self) -> bool {
         let has_changes = self.has_new_balances || !self.changed_accounts.is_empty();
         !self.settlements_without_debits.is_empty()
             || if self.is_gross_settlement_paused() { self.netting_triggers.has_changes() } else { has_changes }
@@ -254,7 +254,7 @@ impl FundingQueues {
         .max(0)
     }
 
-    fn first_earmark(&self, account: &Account) -> Option<QueueRank> {
+    fn first_earmark_holder(&self, account: &Account) -> Option<QueueRank> {
         self.earmarked_amounts_by_account.get(account)?.keys().next().copied()
     }
 

@@ -19,8 +19,8 @@ use crate::base::error::{outcome_unknown_error, report_storage_failure};
 use crate::model::control::{ControlChain, HoldPrivilege};
 use crate::model::marker::is_marker;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
-use crate::settle::gate::ReferenceGuard;
 use crate::settle::recovery::references_of;
+use crate::settle::stop_enforcer::ReferenceGuard;
 
 mod start;
 
@@ -129,16 +129,17 @@ impl Reconciler {
     ) -> Result<ReferenceGuard, Problem> {
         let reference_ids: Vec<NoteId> = references.iter().map(|(party, it)| NoteId::of_reference(party, it)).collect();
         let claim = async {
-            let guard = self.dependencies.settlement_gate.lock_references(reference_ids.clone()).await;
-            if reference_ids.iter().any(|note| {
-                self.dependencies.settlement_gate.lock_reference_states().in_doubt_references.contains(note)
-            }) {
+            let guard = self.dependencies.stop_enforcer.lock_references(reference_ids.clone()).await;
+            if reference_ids
+                .iter()
+                .any(|note| self.dependencies.stop_enforcer.lock_reference_states().in_doubt_references.contains(note))
+            {
                 Box::pin(self.resolve_outbox_transactions(references))
                     .await
                     .ok()
                     .filter(|is_outcome_pruned| !is_outcome_pruned)?;
                 reference_ids.iter().for_each(|note| {
-                    _ = self.dependencies.settlement_gate.lock_reference_states().in_doubt_references.remove(note)
+                    _ = self.dependencies.stop_enforcer.lock_reference_states().in_doubt_references.remove(note)
                 });
             }
             Some(guard)
@@ -160,7 +161,7 @@ impl Reconciler {
             book.open_instructions
                 .values()
                 .map(|open| &open.instruction)
-                .filter(|entry| entry.is_offered || have_keys_changed)
+                .filter(|entry| entry.has_open_offer || have_keys_changed)
                 .cloned()
                 .collect()
         });
@@ -174,8 +175,8 @@ impl Reconciler {
         if have_keys_changed {
             self.shared_book.with_book(|book| {
                 offered_instructions.iter().for_each(|entry| _ = book.mark_stale(entry.serial_number));
-                book.queues.funds.schedule_reread_of_all();
-                book.queues.mark_all_for_netting();
+                book.funding_queues.funds.schedule_reread_of_all();
+                book.funding_queues.mark_all_for_netting();
             });
         }
         self.last_proposal_import_count.store(adoptions, Ordering::Relaxed);
@@ -267,7 +268,7 @@ impl Reconciler {
             let before = numbers.len();
             let is_progressing = self.shared_book.with_book(|book| {
                 numbers.retain(|number| book.open_instructions.contains_key(number));
-                let is_busy = book.is_busy() || self.shared_book.netting.is_pending(&book.queues);
+                let is_busy = book.is_busy() || self.shared_book.netting.is_pending(&book.funding_queues);
                 let mut states = numbers
                     .iter()
                     .filter_map(|number| Some(book.open_instructions.get(number)?.totals_contribution.state));

@@ -81,7 +81,7 @@ impl RequestParser {
             date: None,
             last_settlement_date: None,
             priority: DEFAULT_PRIORITY,
-            tolerance: None,
+            cash_tolerance: None,
         };
         let QueuedRequest { receive, common_reference, tolerance, settlement_date, last_day, priority, .. } =
             request.clone();
@@ -126,7 +126,7 @@ impl RequestParser {
             let read = |text| parse_reference_forms("common_reference", text).map(|forms| forms.plain().clone());
             details.common_reference = non_blank(text).map(read).transpose()?;
         }
-        let mut tolerance_amount = details.tolerance.map(|quantity| (cash_before, quantity));
+        let mut tolerance_amount = details.cash_tolerance.map(|quantity| (cash_before, quantity));
         if let Some(text) = &amendment.tolerance {
             tolerance_amount = match non_blank(text) {
                 Some(text) => Some(parse_non_negative_amount(&self.dependencies.assets, "tolerance", text).await?),
@@ -139,7 +139,7 @@ impl RequestParser {
                 "is only valid for the buyer in a `trade`, and must be in the cash asset",
             ));
         }
-        details.tolerance = tolerance_amount.map(|(_, quantity)| quantity);
+        details.cash_tolerance = tolerance_amount.map(|(_, quantity)| quantity);
         for (field, text, date) in [
             ("settlement_date", &amendment.settlement_date, &mut details.date),
             ("last_day", &amendment.last_day, &mut details.last_settlement_date),
@@ -216,9 +216,9 @@ impl RequestParser {
     /// Counts an instruction towards the daily totals, except in a dry run. The instruction needs an approval if a
     /// total then exceeds its threshold.
     pub(super) fn apply_daily_threshold(&self, entry: &mut QueuedInstruction, is_dry_run: bool) {
-        let rules = self.dependencies.settlement_gate.rules();
+        let rules = self.dependencies.stop_enforcer.rules();
         for delivery in entry.maximum_deliveries().collect::<Vec<_>>() {
-            if self.dependencies.settlement_gate.daily_totals.reserve_and_check_threshold_exceeded(
+            if self.dependencies.stop_enforcer.daily_totals.reserve_and_check_threshold_exceeded(
                 &rules,
                 Delivery { reference: delivery.reference.filter(|_| !is_dry_run), ..delivery },
             ) {
@@ -235,7 +235,7 @@ impl RequestParser {
         entry: &mut QueuedInstruction,
         today: SettlementDate,
     ) -> Result<(), Problem> {
-        let (rules, details) = (self.dependencies.settlement_gate.rules(), &entry.details);
+        let (rules, details) = (self.dependencies.stop_enforcer.rules(), &entry.details);
         for (field, date) in [("settlement_date", details.date), ("last_day", details.last_settlement_date)] {
             if date > Some(today.plus_days(SETTLEMENT_DAYS_AHEAD_MAX)) {
                 return Err(Problem::bad_request(field, "is more than ten years ahead"));
@@ -259,7 +259,7 @@ impl RequestParser {
             .cash_matching_tolerances
             .get(&(details.party(), details.delivered_leg.asset))
             .filter(|_| details.is_purchase());
-        entry.tolerance = details.tolerance.or(default_tolerance.copied()).unwrap_or(Quantity::ZERO);
+        entry.cash_tolerance = details.cash_tolerance.or(default_tolerance.copied()).unwrap_or(Quantity::ZERO);
         entry.is_counterparty_remote = !self.dependencies.names.is_own_party(&details.counterparty());
         let (signers, legs) = (details.signers(), entry.legs_with_tolerance());
         signers.iter().try_for_each(|party| caller.check_may_deliver(party, &legs))?;

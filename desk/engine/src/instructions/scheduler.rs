@@ -61,7 +61,12 @@ impl Scheduler {
             let Some(date) = self.shared_book.with_book(|book| book.next_recheck_date()) else { continue };
             // Ignore errors, because the next loop iteration retries.
             drop(self.dependencies.calendar.calibrate().await);
-            drop(self.dependencies.calendar.advance_to(self.dependencies.calendar.zone().start_of_day(date)).await);
+            drop(
+                self.dependencies
+                    .calendar
+                    .advance_log_time_to(self.dependencies.calendar.zone().start_of_day(date))
+                    .await,
+            );
             self.shared_book.with_book(|_book| {});
         }
     }
@@ -82,7 +87,7 @@ impl Scheduler {
             }
             self.reconciler.apply_new_events().await?;
             let (attempts, reads, has_more) = self.shared_book.with_book(|book| {
-                let funds = &mut book.queues.funds;
+                let funds = &mut book.funding_queues.funds;
                 let interval =
                     RECHECK_INTERVAL.max(RECHECK_INTERVAL_PER_PARTY * saturating::to_u32(funds.party_count()));
                 if batch != swept_batch
@@ -95,8 +100,8 @@ impl Scheduler {
                 last_open_at = if book.open_instructions.is_empty() { last_open_at } else { Instant::now() };
                 (
                     book.begin_due_attempts(),
-                    book.queues.funds.begin_balance_reads(),
-                    book.queues.funds.has_reads_to_begin(),
+                    book.funding_queues.funds.begin_balance_reads(),
+                    book.funding_queues.funds.has_reads_to_begin(),
                 )
             });
             for (attempt, work) in attempts {
@@ -133,6 +138,6 @@ impl Scheduler {
         if read.is_none() {
             sleep(RETRY_PAUSE).await;
         }
-        self.shared_book.with_book(|book| book.queues.finish_balance_read(party, read, started_at.elapsed()));
+        self.shared_book.with_book(|book| book.funding_queues.finish_balance_read(party, read, started_at.elapsed()));
     }
 }

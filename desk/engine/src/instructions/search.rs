@@ -184,9 +184,10 @@ impl InstructionQueries {
 
     pub(super) async fn day_totals(&self, visibility: &Visibility) -> Result<DaySums, Problem> {
         // If the ledger is unreachable, its last known date is used.
-        drop(self.dependencies.calendar.refresh().await);
-        let (date, (by_state, netted_totals)) =
-            self.shared_book.with_book(|book| (book.today.to_string(), book.totals.visible_to(visibility)));
+        drop(self.dependencies.calendar.refresh_today().await);
+        let (date, (by_state, netted_totals)) = self
+            .shared_book
+            .with_book(|book| (book.today.to_string(), book.totals.totals_by_state_and_netted_total(visibility)));
         let mut states = Vec::new();
         for state in QueuedState::ALL {
             states.push(
@@ -207,7 +208,7 @@ impl InstructionQueries {
             name.party.as_deref().map(|party| self.dependencies.names.resolve_party("party", party)).transpose()?;
         let mut users = Vec::new();
         for form in parse_reference_forms("reference", &name.reference)?.all() {
-            users.extend(self.shared_book.store.parties_using_reference(form.clone()).await?);
+            users.extend(self.shared_book.store.parties_and_numbers_for_reference(form.clone()).await?);
         }
         users.retain(|(user, _)| visibility.includes_party(user) && party.is_none_or(|party| party == *user));
         match users.as_slice() {

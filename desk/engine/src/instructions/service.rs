@@ -66,18 +66,18 @@ impl InstructionService {
 
     /// Whether any approval threshold is configured.
     pub fn has_approval_thresholds(&self) -> bool {
-        !self.dependencies.settlement_gate.rules().approval_thresholds.is_empty()
+        !self.dependencies.stop_enforcer.rules().approval_thresholds.is_empty()
     }
 
     /// Whether delivering `quantity` of `asset` requires an approval.
     pub fn exceeds_approval_threshold(&self, asset: &AssetType, quantity: Quantity) -> bool {
-        self.dependencies.settlement_gate.rules().exceeds_approval_threshold(asset, quantity)
+        self.dependencies.stop_enforcer.rules().exceeds_approval_threshold(asset, quantity)
     }
 
     /// Returns the settings that are visible to the caller.
     pub async fn settings(&self, visibility: &Visibility) -> Result<DaySettings, Problem> {
         self.dependencies
-            .settlement_gate
+            .stop_enforcer
             .rules()
             .to_settings(visibility, &self.dependencies.names, &self.dependencies.assets)
             .await
@@ -93,7 +93,7 @@ impl InstructionService {
         let _guard = self.intake.last_instruction_number.lock().await;
         let rules = self
             .dependencies
-            .settlement_gate
+            .stop_enforcer
             .rules()
             .with_changes(change, &self.dependencies.names, &self.dependencies.assets)
             .await?;
@@ -103,12 +103,12 @@ impl InstructionService {
             // disconnects.
             let store_write = self.shared_book.store.set_settings(rules.encode());
             self.dependencies.calendar.set_business_days(rules.business_days.clone());
-            self.dependencies.settlement_gate.set_rules(rules);
+            self.dependencies.stop_enforcer.set_rules(rules);
             if change.netting_groups.is_some() || change.netting_rates.is_some() {
-                self.shared_book.with_book(|book| book.queues.mark_all_for_netting());
+                self.shared_book.with_book(|book| book.funding_queues.mark_all_for_netting());
             }
             if change.daily_approval_above.is_some() {
-                self.shared_book.with_book(|book| book.reserve_deliveries());
+                self.shared_book.with_book(|book| book.reserve_in_daily_totals());
             }
             store_write.await?;
             self.shared_book.scheduler_wakeup.notify_one();
@@ -273,7 +273,7 @@ impl InstructionService {
             tracing::warn!(%problem, "queued instructions cannot be compared with the ledger yet");
             sleep(RETRY_PAUSE).await;
         }
-        self.shared_book.with_book(|book| book.is_started = true);
+        self.shared_book.with_book(|book| book.is_reconciled_with_journal = true);
         self.shared_book.store.clear_restore_flag().await.map_err(DeskFault::JournalFailed)
     }
 

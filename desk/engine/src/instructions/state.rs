@@ -43,11 +43,11 @@ impl SharedInstructionBook {
         let result = work(&mut book);
         changed.extend(book.refresh_stale_instructions());
         self.store.write(changed);
-        self.netting.wake_if_needed(&book.queues);
+        self.netting.wake_if_needed(&book.funding_queues);
         if std::mem::take(&mut book.must_wake_publisher) {
             self.publisher_wakeup.notify_one();
         }
-        if book.has_work() || (was_empty && !book.open_instructions.is_empty()) {
+        if book.has_scheduling_work() || (was_empty && !book.open_instructions.is_empty()) {
             self.scheduler_wakeup.notify_one();
         }
         result

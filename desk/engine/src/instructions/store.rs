@@ -20,8 +20,8 @@ use super::settings_copy::SettingsCopy;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, report_storage_failure};
 use crate::base::sqlite::{Database, Schema, in_transaction, to_sql_integer};
-use crate::settle::gate::Cancellation;
 use crate::settle::settings::SettlementRules;
+use crate::settle::stop_enforcer::Cancellation;
 
 /// The instruction database's file name in the data directory.
 pub(crate) const FILE_NAME: &str = "instructions.sqlite";
@@ -279,7 +279,7 @@ impl InstructionStore {
     }
 
     /// Returns the parties that have queued an instruction under `reference`, each with the instruction's number.
-    pub(super) async fn parties_using_reference(
+    pub(super) async fn parties_and_numbers_for_reference(
         &self,
         reference: SettlementReference,
     ) -> Result<Vec<(Party, u64)>, Problem> {

@@ -84,7 +84,7 @@ impl DailyInstructionTotals {
     }
 
     /// Returns the totals that the caller may see: by state, and for netted instructions.
-    pub(super) fn visible_to(
+    pub(super) fn totals_by_state_and_netted_total(
         &self,
         visibility: &Visibility,
     ) -> (BTreeMap<QueuedState, InstructionTotal>, InstructionTotal) {

@@ -12,7 +12,7 @@ use super::dependencies::InstructionDependencies;
 use super::entry::{QueuedInstruction, QueuedOutcome, QueuedState};
 use super::hold::HoldReason;
 use super::matching::{SideField, TradeSide};
-use super::publisher::LOCAL_ONLY_NOTICE;
+use super::publisher::UNPUBLISHED_CHANGE_NOTICE;
 use super::queues::Shortfall;
 use super::reconcile::Reconciler;
 use super::steps::HistoryStep;
@@ -170,7 +170,7 @@ pub(super) struct InstructionSnapshot {
     settlement_date: Option<SettlementDate>,
     /// The accounts that have insufficient funds for the instruction. If an earlier instruction has reserved an
     /// account's funds, its reference is included.
-    shortfalls: Vec<(Shortfall, Option<String>)>,
+    shortfalls_with_reserver_reference: Vec<(Shortfall, Option<String>)>,
     near_matches: Vec<(String, TradeSide, Vec<SideField>)>,
 }
 
@@ -182,7 +182,7 @@ impl InstructionSnapshot {
             last_attempt_error: None,
             blocked_party: None,
             settlement_date: None,
-            shortfalls: Vec::new(),
+            shortfalls_with_reserver_reference: Vec::new(),
             near_matches: Vec::new(),
         }
     }
@@ -201,7 +201,7 @@ impl InstructionSnapshot {
                 .find(|(party, _)| *party == shortfall.funding_need.account.0)
                 .map(|(_, reference)| reference.to_string())
         };
-        let shortfalls = open.rank.map(|rank| book.queues.shortfalls(rank)).unwrap_or_default();
+        let shortfalls = open.queue_rank.map(|rank| book.funding_queues.shortfalls(rank)).unwrap_or_default();
         let near_matches = open
             .instruction
             .trade_side()
@@ -216,7 +216,10 @@ impl InstructionSnapshot {
                 .blocked_signer(&book.instructions_settling_together(number))
                 .filter(|_| book.blocking_state(&open.instruction).is_none()),
             settlement_date: members(number).find_map(|entry| entry.details.date),
-            shortfalls: shortfalls.into_iter().map(|shortfall| (shortfall, reserved_by(&shortfall))).collect(),
+            shortfalls_with_reserver_reference: shortfalls
+                .into_iter()
+                .map(|shortfall| (shortfall, reserved_by(&shortfall)))
+                .collect(),
             near_matches: near_matches.into_iter().flatten().filter_map(with_reference).collect(),
         })
     }
@@ -250,9 +253,10 @@ impl InstructionRenderer {
                 netted: *is_netted,
             });
         }
-        let tolerance_leg =
-            Some(Leg { quantity: entry.tolerance, ..details.delivered_leg }).filter(|it| it.quantity != Quantity::ZERO);
-        let shortfalls = snapshot.shortfalls.iter().filter(|_| state == QueuedState::LackingFunds);
+        let tolerance_leg = Some(Leg { quantity: entry.cash_tolerance, ..details.delivered_leg })
+            .filter(|it| it.quantity != Quantity::ZERO);
+        let shortfalls =
+            snapshot.shortfalls_with_reserver_reference.iter().filter(|_| state == QueuedState::LackingFunds);
         let partner = entry.matched_side.as_ref().map(|(_, reference)| reference);
         let step = |step: &HistoryStep| QueuedStep {
             time: format_rfc3339(step.time),
@@ -266,7 +270,7 @@ impl InstructionRenderer {
         let bound_references = if is_bound { entry.reference_ids() } else { Vec::new() };
         let local_only = (entry.has_unpublished_controls() && !state.is_final())
             || bound_references.iter().any(|it| {
-                self.dependencies.settlement_gate.lock_reference_states().pending_cancellations.contains_key(it)
+                self.dependencies.stop_enforcer.lock_reference_states().pending_cancellations.contains_key(it)
             });
         let reason =
             self.state_reason(visibility, &snapshot).await? + &self.describe_reference_reuse(visibility, entry).await?;
@@ -278,7 +282,7 @@ impl InstructionRenderer {
             reference: text(&entry.reference),
             party: book.party_text(&entry.party()),
             state,
-            reason: if local_only { format!("{reason}. {LOCAL_ONLY_NOTICE}") } else { reason },
+            reason: if local_only { format!("{reason}. {UNPUBLISHED_CHANGE_NOTICE}") } else { reason },
             understood: self.describe(entry).await?,
             action: details.action,
             counterparty: book.party_text(&details.counterparty()),
@@ -348,11 +352,11 @@ impl InstructionRenderer {
     async fn describe(&self, entry: &QueuedInstruction) -> Result<String, Problem> {
         let kind = if entry.details.action == QueuedAction::Issue { EventKind::Issued } else { EventKind::Paid };
         let legs = self.dependencies.presenter.legs_text(&entry.details.legs(), kind).await?;
-        if entry.tolerance == Quantity::ZERO {
+        if entry.cash_tolerance == Quantity::ZERO {
             return Ok(legs);
         }
         let tolerance =
-            self.dependencies.assets.amount_text(&entry.details.delivered_leg.asset, entry.tolerance).await?;
+            self.dependencies.assets.amount_text(&entry.details.delivered_leg.asset, entry.cash_tolerance).await?;
         Ok(format!("{legs}; the cash may differ by {tolerance} at most"))
     }
 
@@ -400,7 +404,7 @@ impl InstructionRenderer {
                 day if Some(day) == snapshot.settlement_date => format!("the instruction is due on {day}"),
                 day => format!("the instruction is due on the next business day, {day}"),
             },
-            (QueuedState::Unmatched, _) if entry.is_offered => {
+            (QueuedState::Unmatched, _) if entry.has_open_offer => {
                 format!("the trade is offered on the ledger, and {counterparty_name} has not accepted it yet")
             }
             (QueuedState::Unmatched, _) if entry.is_counterparty_remote => {
@@ -410,7 +414,7 @@ impl InstructionRenderer {
                 )
             }
             (QueuedState::Unmatched, _) => format!("{counterparty_name} has not sent a matching side to this desk yet"),
-            (QueuedState::LackingFunds, _) if !snapshot.shortfalls.is_empty() => {
+            (QueuedState::LackingFunds, _) if !snapshot.shortfalls_with_reserver_reference.is_empty() => {
                 self.describe_shortfalls(visibility, snapshot).await?
             }
             (_, None) => match &snapshot.last_attempt_error {
@@ -449,7 +453,9 @@ impl InstructionRenderer {
         snapshot: &InstructionSnapshot,
     ) -> Result<String, Problem> {
         let mut reasons = Vec::new();
-        for (Shortfall { funding_need: need, free_balance: free, .. }, reserved_by) in &snapshot.shortfalls {
+        for (Shortfall { funding_need: need, free_balance: free, .. }, reserved_by) in
+            &snapshot.shortfalls_with_reserver_reference
+        {
             let (party, asset) = &need.account;
             let (name, required) = (
                 self.dependencies.names.address_book().party_text(party),

@@ -60,7 +60,7 @@ impl InstructionService {
         let state = Arc::new(SharedInstructionBook {
             calendar: Arc::clone(&engine.calendar),
             store,
-            book: Mutex::new(InstructionBook::new(&engine.names, &engine.settlement_gate)),
+            book: Mutex::new(InstructionBook::new(&engine.names, &engine.stop_enforcer)),
             scheduler_wakeup: Notify::new(),
             netting: NettingState::default(),
             publisher_wakeup: Notify::new(),

@@ -73,10 +73,10 @@ pub struct Instruction {
     /// The references that older desk versions derived from the same file line. If the party has already used one of
     /// them, it is used instead of `reference`.
     #[serde(skip)]
-    pub earlier_references: Vec<String>,
+    pub legacy_references: Vec<String>,
     /// Additional references, which only a file line can set.
     #[serde(skip)]
-    pub further: AdditionalReferences,
+    pub additional_references: AdditionalReferences,
 }
 
 /// The identifiers that an instruction has in addition to its reference. By default there are none.
@@ -113,7 +113,7 @@ impl Instruction {
 
     pub(crate) fn reference(&self) -> Result<ReferenceForms, Problem> {
         let stated_forms = parse_reference_forms("reference", required_field("reference", self.reference.as_deref())?)?;
-        Ok(stated_forms.with_earlier(&self.earlier_references))
+        Ok(stated_forms.with_earlier(&self.legacy_references))
     }
 
     /// Returns the reference of the proposal being accepted, or of the other party of a swap.

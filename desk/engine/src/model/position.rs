@@ -1,6 +1,6 @@
-//! Cursors for readers: a journal position, and a tag that identifies the ledger history to which the position belongs.
+//! Cursors for readers: a journal position, and a hash that identifies the ledger history to which the position belongs.
 //!
-//! The text form is the position in decimal, one digit for the kind, and the tag in 20 digits. Cursors of one history
+//! The text form is the position in decimal, one digit for the kind, and the hash in 20 digits. Cursors of one history
 //! therefore increase numerically, and cannot be confused with the untagged positions of earlier releases, which have
 //! at most 20 digits.
 
@@ -12,7 +12,7 @@ use ledger::identifier::canonical_bytes;
 
 use crate::model::record::SettlementRecord;
 
-const CURSOR_TAG_DIGITS: usize = 20;
+const CURSOR_HASH_DIGITS: usize = 20;
 const START_CURSOR_TEXT: &str = "start";
 
 /// A cursor into the journal's events.
@@ -37,7 +37,7 @@ pub enum JournalCursor {
 impl JournalCursor {
     /// Returns the cursor just after a record's event.
     pub fn from_record(record: &SettlementRecord) -> Self {
-        Self::AfterEvent(record.journal_position, cursor_tag_for_event(record))
+        Self::AfterEvent(record.journal_position, cursor_hash_for_event(record))
     }
 
     /// Returns the journal position after which reading resumes, or `None` for the start.
@@ -52,14 +52,14 @@ impl JournalCursor {
     }
 }
 
-pub(crate) fn cursor_tag_for_event(record: &SettlementRecord) -> u64 {
+pub(crate) fn cursor_hash_for_event(record: &SettlementRecord) -> u64 {
     // Include the time in the hash, to distinguish a transaction that was resubmitted after a restore. Proposals omit
     // the time, because a proposal imported from the ledger's state has none.
     let time = (record.event_kind != EventKind::Proposed).then_some(record.time);
-    hash_to_cursor_tag(&canonical_bytes(&(record.transaction, time)))
+    cursor_hash(&canonical_bytes(&(record.transaction, time)))
 }
 
-pub(crate) fn hash_to_cursor_tag(bytes: &[u8]) -> u64 {
+pub(crate) fn cursor_hash(bytes: &[u8]) -> u64 {
     blake3::hash(bytes).as_bytes().first_chunk().copied().map(u64::from_le_bytes).unwrap_or_default()
 }
 
@@ -72,7 +72,7 @@ impl Display for JournalCursor {
             Self::AfterPage(position, tag) => (position, 2, tag),
             Self::BetweenEvents(position, tag) => (position, 3, tag),
         };
-        write!(formatter, "{}{tag:0CURSOR_TAG_DIGITS$}", u128::from(position) * 10 + kind)
+        write!(formatter, "{}{tag:0CURSOR_HASH_DIGITS$}", u128::from(position) * 10 + kind)
     }
 }
 
@@ -82,7 +82,7 @@ impl FromStr for JournalCursor {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
         let parse_tagged = || {
-            let (head, tag) = text.split_at_checked(text.len().checked_sub(CURSOR_TAG_DIGITS)?)?;
+            let (head, tag) = text.split_at_checked(text.len().checked_sub(CURSOR_HASH_DIGITS)?)?;
             let (head, tag) = (head.parse::<u128>().ok()?, tag.parse().ok()?);
             let position = u64::try_from(head / 10).ok()?;
             match head % 10 {

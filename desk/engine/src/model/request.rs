@@ -134,8 +134,8 @@ impl QueuedRequest {
             expires_in: None,
             counterparty_reference: self.counterparty_reference.clone(),
             terms: None,
-            earlier_references: Vec::new(),
-            further: AdditionalReferences::default(),
+            legacy_references: Vec::new(),
+            additional_references: AdditionalReferences::default(),
         }
     }
 }

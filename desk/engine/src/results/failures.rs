@@ -34,7 +34,7 @@ const UNWRITTEN_FAILURES_MAX: usize = 50_000;
 /// nothing.
 const SCANNED_FAILURES_MAX: usize = 2_000;
 /// The minimum number of failures per database read.
-const READ_BATCH_MIN: usize = 8;
+const FAILURES_PER_READ_MIN: usize = 8;
 
 /// An `open` failure needs attention. It is `resolved` once its reference has been settled, proposed or queued, and
 /// `dismissed` once a user dismisses it.
@@ -252,7 +252,7 @@ impl ResultStore {
     ) -> Result<FailurePage, Problem> {
         let (mut page, mut below, mut examined) = (FailurePage::default(), after.unwrap_or(u64::MAX), 0);
         // Read one more than the limit, to find out whether there is a next page.
-        let batch_size = limit.saturating_add(1).max(READ_BATCH_MIN);
+        let batch_size = limit.saturating_add(1).max(FAILURES_PER_READ_MIN);
         loop {
             let mut rows = self.read_failures(filter, below, batch_size).await?;
             self.mark_resolved(&mut rows).await?;

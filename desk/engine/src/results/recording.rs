@@ -22,7 +22,7 @@ use crate::model::record::format_rfc3339;
 use crate::model::written_terms::truncate_text;
 
 /// The number of line results that are buffered and then written as one database row.
-const LINES_PER_CHUNK: usize = 256;
+const LINES_PER_DATABASE_ROW: usize = 256;
 /// The maximum stored size of one file's line results and response, which is about 300,000 rows.
 const FILE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
@@ -37,9 +37,9 @@ pub struct FileOrigin {
     pub sender: RequestSender,
 }
 
-/// A chunk of a file's line reports, with the corresponding bytes of the response. The last chunk has no reports.
+/// A part of a file's line reports, with the corresponding bytes of the response. The last part has no reports.
 #[derive(Debug)]
-pub struct FileResultChunk {
+pub struct FileResultPart {
     /// The line reports, in file order.
     pub reports: Vec<LineReport>,
     /// The next bytes of the response file.
@@ -55,7 +55,7 @@ pub struct RecordedFile {
     /// The response's file extension: `csv` or `xml`.
     pub extension: &'static str,
     /// The stream of reports and response bytes. It behaves like [`TradeFileExecution::reports`].
-    pub chunks: BoxStream<'static, Result<FileResultChunk, Problem>>,
+    pub result_parts: BoxStream<'static, Result<FileResultPart, Problem>>,
 }
 
 impl std::fmt::Debug for RecordedFile {
@@ -67,7 +67,7 @@ impl std::fmt::Debug for RecordedFile {
 impl ResultStore {
     /// Builds a file's response from its reports, and stores both. A dry run stores nothing.
     pub fn record_file(self: &Arc<Self>, origin: FileOrigin, run: TradeFileExecution) -> RecordedFile {
-        let TradeFileExecution { line_count: lines, reports, response, plan, .. } = run;
+        let TradeFileExecution { line_count: lines, reports, response, mode_and_start_batch: plan, .. } = run;
         let (media_type, extension) = (response.media_type.clone(), response.extension);
         let recorder = (!plan.is_dry_run).then(|| {
             let summary = FileSummary {
@@ -86,15 +86,15 @@ impl ResultStore {
                 start_batch: batch,
                 buffered_lines: Vec::new(),
                 buffered_response: Vec::new(),
-                written_chunk_count: 0,
+                written_database_row_count: 0,
                 written_bytes: 0,
             }
         });
-        let state = Some((response, reports.ready_chunks(LINES_PER_CHUNK), recorder));
+        let state = Some((response, reports.ready_chunks(LINES_PER_DATABASE_ROW), recorder));
         let parts = stream::try_unfold(state, |state| async move {
             let Some((mut response, mut reports, mut recorder)) = state else { return Ok(None) };
             let Some(next) = reports.next().await else {
-                let part = FileResultChunk { reports: Vec::new(), response: response.finish().await? };
+                let part = FileResultPart { reports: Vec::new(), response: response.finish().await? };
                 if let Some(recorder) = &mut recorder {
                     recorder.summary.state = FileState::Done;
                     recorder.add(&part).await;
@@ -102,13 +102,13 @@ impl ResultStore {
                 return Ok(Some((part, None)));
             };
             let next = next.into_iter().collect::<Result<Vec<_>, Problem>>()?;
-            let part = FileResultChunk { response: response.format_reports(&next).await?, reports: next };
+            let part = FileResultPart { response: response.format_reports(&next).await?, reports: next };
             if let Some(recorder) = &mut recorder {
                 recorder.add(&part).await;
             }
             Ok(Some((part, Some((response, reports, recorder)))))
         });
-        RecordedFile { line_count: lines, media_type, extension, chunks: parts.boxed() }
+        RecordedFile { line_count: lines, media_type, extension, result_parts: parts.boxed() }
     }
 
     /// Records a file that was refused before any line was executed, without waiting for the disk.
@@ -178,17 +178,17 @@ struct FileResultRecorder {
     buffered_lines: Vec<LineResult>,
     buffered_response: Vec<u8>,
     /// The number of chunks of line results written to the database so far.
-    written_chunk_count: i64,
+    written_database_row_count: i64,
     written_bytes: usize,
 }
 
 impl FileResultRecorder {
-    async fn add(&mut self, part: &FileResultChunk) {
+    async fn add(&mut self, part: &FileResultPart) {
         for report in &part.reports {
             *self.summary.results.entry(report.status_name().to_owned()).or_default() += 1;
             self.buffered_lines.push(report.into());
             if let Some(error) = &report.error {
-                let (reference, terms) = report.written_terms.as_deref().cloned().unwrap_or_default();
+                let (reference, terms) = report.reference_and_written_terms.as_deref().cloned().unwrap_or_default();
                 let (reference, file_line) =
                     (reference.as_deref().or(report.reference.as_deref()), Some((self.origin.id, report.line_number)));
                 self.results.record_failed_instruction(
@@ -204,7 +204,7 @@ impl FileResultRecorder {
             }
         }
         self.buffered_response.extend_from_slice(&part.response);
-        let is_due = self.buffered_lines.len() >= LINES_PER_CHUNK || self.summary.state == FileState::Done;
+        let is_due = self.buffered_lines.len() >= LINES_PER_DATABASE_ROW || self.summary.state == FileState::Done;
         if is_due && self.flush().await.is_err() {
             // Mark the file as truncated, so that an incomplete response is never served.
             self.summary.is_cut = true;
@@ -218,10 +218,10 @@ impl FileResultRecorder {
         self.written_bytes += text.len() + response.len();
         self.summary.is_cut |= self.written_bytes > FILE_BYTES_MAX;
         let (id, number, is_truncated) =
-            (to_sql_integer(self.origin.id), self.written_chunk_count, self.summary.is_cut);
+            (to_sql_integer(self.origin.id), self.written_database_row_count, self.summary.is_cut);
         let (is_done, content) = (self.summary.state == FileState::Done, to_json(&self.summary));
         let (oldest, running) = (self.results.oldest_retained_id(), self.results.running_file_ids.lock().clone());
-        self.written_chunk_count += 1;
+        self.written_database_row_count += 1;
         self.results.run(move |connection: &Connection| {
             let bytes = if is_truncated { 0 } else { saturating::to_i64(text.len() + response.len()) };
             let change = "UPDATE files SET is_done = ?, bytes = bytes + ?, content = ? WHERE id = ?";

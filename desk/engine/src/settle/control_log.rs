@@ -2,7 +2,7 @@
 //! cancellations (decision 0020).
 //!
 //! Invariant: once a hold or cancellation is acknowledged, every later settlement attempt sees it. A desk submits only
-//! if its journal was up to date less than [`LEASE_DURATION`] ago, and acknowledges a hold or cancellation only when
+//! if its journal was up to date less than [`JOURNAL_LEASE_DURATION`] ago, and acknowledges a hold or cancellation only when
 //! its on-ledger record is at least that old. A payment therefore needs no extra round trip.
 
 mod key;
@@ -37,13 +37,13 @@ pub(crate) use key::MarkerContent;
 
 /// How long a desk may treat its journal as up to date after catching up. The lease covers two linearizable reads at a
 /// latency of 70 ms between sites. All versions of the desk must use the same value.
-const LEASE_DURATION: Duration = Duration::from_millis(380);
+const JOURNAL_LEASE_DURATION: Duration = Duration::from_millis(380);
 /// The extra time to wait for other desks' leases to expire, because monotonic clocks run at slightly different rates.
 const LEASE_MARGIN: Duration = Duration::from_millis(20);
 const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_millis(150);
 /// The maximum number of times that the desk renews its journal lease (the period in which the journal counts as up to
 /// date) while idle. The renewals last about a minute.
-const IDLE_RENEWALS_MAX: u32 = 400;
+const IDLE_LEASE_RENEWALS_MAX: u32 = 400;
 /// The soft limit on the number of references in a transaction that publishes holds and cancellations. The last record
 /// added may exceed it. The value uses about half of the ledger's limits on bytes and terms.
 const REFERENCES_PER_TRANSACTION_MAX: usize = 384;
@@ -90,7 +90,7 @@ impl ControlLog {
     /// Waits until the journal contains every hold and cancellation that any desk has acknowledged.
     pub(crate) async fn catch_up(&self) -> Result<(), Problem> {
         self.lease_use_signal.notify_one();
-        let has_lease = self.lease_started_at.lock().is_some_and(|at| at.elapsed() < LEASE_DURATION);
+        let has_lease = self.lease_started_at.lock().is_some_and(|at| at.elapsed() < JOURNAL_LEASE_DURATION);
         if has_lease || is_injected(InjectedBug::CatchUpSkipped) { Ok(()) } else { Box::pin(self.renew_lease()).await }
     }
 
@@ -109,7 +109,7 @@ impl ControlLog {
     pub(crate) async fn run_lease_renewal(&self) -> ! {
         loop {
             self.lease_use_signal.notified().await;
-            for _ in 0..IDLE_RENEWALS_MAX {
+            for _ in 0..IDLE_LEASE_RENEWALS_MAX {
                 // Ignore a failed renewal, because each settlement attempt then catches up with the ledger itself.
                 drop(futures::future::join(self.renew_lease(), sleep(LEASE_RENEWAL_INTERVAL)).await);
             }
@@ -119,7 +119,7 @@ impl ControlLog {
     /// Waits until every other desk is guaranteed to see the holds and cancellations that are now in the journal.
     pub(crate) async fn wait_until_leases_expire(&self) {
         if !is_injected(InjectedBug::LeaseNotAwaited) {
-            sleep_until(self.journal.marker_index().last_added_at() + LEASE_DURATION + LEASE_MARGIN).await;
+            sleep_until(self.journal.marker_index().last_added_at() + JOURNAL_LEASE_DURATION + LEASE_MARGIN).await;
         }
     }
 
@@ -190,7 +190,8 @@ impl ControlLog {
         self.calendar.calibrate().await?;
         let context = self.client.context().await?;
         let validity_ms = context.valid_until.unix_millis().saturating_sub(self.client.now().unix_millis());
-        let context = Context { valid_until: self.calendar.estimated_time().plus_millis(validity_ms), ..context };
+        let context =
+            Context { valid_until: self.calendar.estimated_node_clock_time().plus_millis(validity_ms), ..context };
         let (mut markers, mut signed) = (markers.into_iter().peekable(), Vec::new());
         while markers.peek().is_some() {
             let (mut transaction, mut count) = (TransactionBuilder::new(context), 0);

@@ -49,7 +49,7 @@ pub(crate) struct DailyTotals {
 struct DeliveryTotals {
     /// The start of the day that the totals cover.
     day_start: Option<LogTime>,
-    journal_cursor: Option<u64>,
+    last_read_journal_position: Option<u64>,
     delivered_units_by_account: BTreeMap<PartyAssetPair, i128>,
     /// The terms id and payer of each open proposal whose locked funds are already included in the delivered totals.
     open_proposals: BTreeSet<(TermsId, Party)>,
@@ -58,7 +58,7 @@ struct DeliveryTotals {
     /// The reservations of finished deliveries, which the next refresh from the journal removes. Each value is the
     /// `refresh_count` at the time of release, or `None` if the outcome is unknown and the amount must stay reserved
     /// until the next day.
-    release_refresh_count_by_reference: BTreeMap<NoteId, Option<u64>>,
+    refresh_count_at_release_by_reference: BTreeMap<NoteId, Option<u64>>,
     refresh_count: u64,
 }
 
@@ -117,20 +117,20 @@ impl DailyTotals {
         let totals = &mut *self.delivery_totals.lock();
         if totals.reservations_by_reference.contains_key(&reference) {
             totals
-                .release_refresh_count_by_reference
+                .refresh_count_at_release_by_reference
                 .insert(reference, (!is_outcome_unknown).then_some(totals.refresh_count));
         }
     }
 
     async fn update_from_journal(&self) -> Result<(), Problem> {
         // Ignore a failed refresh: if the ledger is unreachable, the calendar uses the last known date.
-        drop(self.calendar.refresh().await);
+        drop(self.calendar.refresh_today().await);
         let day_start = Some(self.calendar.zone().start_of_day(self.calendar.today()));
         let refresh = self.delivery_totals.lock().begin_refresh(day_start);
         loop {
             let (filter, after) = (
                 SettlementFilter { start_time: day_start, ..SettlementFilter::default() },
-                self.delivery_totals.lock().journal_cursor,
+                self.delivery_totals.lock().last_read_journal_position,
             );
             let page = self
                 .journal
@@ -144,10 +144,10 @@ impl DailyTotals {
                 .await?;
             let mut totals = self.delivery_totals.lock();
             page.records.iter().for_each(|record| totals.add_record(record));
-            totals.journal_cursor = page.last_scanned_position.or(after);
+            totals.last_read_journal_position = page.last_scanned_position.or(after);
             if !page.has_more {
                 let released_references = totals
-                    .release_refresh_count_by_reference
+                    .refresh_count_at_release_by_reference
                     .iter()
                     .filter(|(_, before)| before.is_some_and(|before| before < refresh));
                 let released_references: Vec<NoteId> = released_references.map(|(reference, _)| *reference).collect();
@@ -161,9 +161,13 @@ impl DailyTotals {
 impl DeliveryTotals {
     fn begin_refresh(&mut self, day_start: Option<LogTime>) -> u64 {
         if self.day_start != day_start {
-            (self.day_start, self.journal_cursor, self.delivered_units_by_account, self.open_proposals) =
-                (day_start, None, BTreeMap::new(), BTreeSet::new());
-            self.release_refresh_count_by_reference.values_mut().for_each(|before| *before = Some(0));
+            (
+                self.day_start,
+                self.last_read_journal_position,
+                self.delivered_units_by_account,
+                self.open_proposals,
+            ) = (day_start, None, BTreeMap::new(), BTreeSet::new());
+            self.refresh_count_at_release_by_reference.values_mut().for_each(|before| *before = Some(0));
         }
         self.refresh_count += 1;
         self.refresh_count
@@ -194,7 +198,7 @@ impl DeliveryTotals {
 
     fn remove_reservation(&mut self, reference: &NoteId) {
         let Some((account, date, units)) = self.reservations_by_reference.remove(reference) else { return };
-        self.release_refresh_count_by_reference.remove(reference);
+        self.refresh_count_at_release_by_reference.remove(reference);
         let remaining = self.reserved_units_by_account_and_date.remove(&(account, date)).unwrap_or_default() - units;
         self.reserved_units_by_account_and_date.extend((remaining > 0).then_some(((account, date), remaining)));
     }

@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
-use super::gate::ImmediateInstructionReference;
+use super::stop_enforcer::ImmediateInstructionReference;
 use crate::base::error::EngineError;
 use crate::history::follower::LedgerFollower;
 use crate::history::holdings::Holdings;
@@ -30,9 +30,9 @@ use crate::model::caller::Caller;
 use crate::model::instruction::Instruction;
 use crate::model::record::SettlementRecord;
 use crate::settle::decimals::DecimalsGuard;
-use crate::settle::gate::SettlementGate;
 use crate::settle::proposals::ProposalService;
 use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, ResolvedOperation, Resolver};
+use crate::settle::stop_enforcer::SettlementStopEnforcer;
 use crate::settle::strategies::ContentionStrategies;
 use crate::settle::swap::swap_signers;
 
@@ -75,7 +75,7 @@ pub struct DryRunService {
     pub(crate) names: Arc<NameRegistry>,
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) decimals_guard: Arc<DecimalsGuard>,
-    pub(crate) gate: Arc<SettlementGate>,
+    pub(crate) stop_enforcer: Arc<SettlementStopEnforcer>,
     pub(crate) follower: Arc<LedgerFollower>,
     pub(crate) settlement_lookup: Arc<SettlementLookup>,
     pub(crate) proposals: Arc<ProposalService>,
@@ -119,7 +119,7 @@ struct InstructionWithSettlementRecords {
 impl DryRunService {
     /// Starts a dry run for the instructions of one request.
     pub fn begin(self: &Arc<Self>, caller: Arc<dyn Caller>) -> DryRun {
-        let caller = self.gate.enforce_approval_thresholds(&caller, &[]);
+        let caller = self.stop_enforcer.enforce_approval_thresholds(&caller, &[]);
         let request =
             Arc::new(DryRunRequest { service: Arc::clone(self), caller, journal_catch_up_once: OnceCell::new() });
         DryRun { request, lookup_permits: Arc::new(Semaphore::new(CONCURRENT_LOOKUPS_MAX)), forecast_receiver: None }
@@ -198,11 +198,11 @@ impl DryRunRequest {
         self.journal_catch_up_once.get_or_try_init(async || follower.wait_until_caught_up().await.map(drop)).await?;
         let resolution = decimals.resolve_dry_run(&*self.caller, instruction).await?;
         self.service
-            .gate
+            .stop_enforcer
             .check_references_unblocked(&ImmediateInstructionReference::list_for_instruction(
                 &*self.caller,
                 &resolution,
-                &instruction.further,
+                &instruction.additional_references,
             ))
             .await?;
         let ResolvedOperation { party, operation } = resolution;

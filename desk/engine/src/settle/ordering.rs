@@ -88,7 +88,7 @@ struct TicketState {
 }
 
 /// An instruction's position in the execution order. Dropping the ticket lets later tickets proceed, so it must not be
-/// dropped before [`Self::wait`] returns.
+/// dropped before [`Self::wait_and_collect_in_doubt`] returns.
 #[derive(Debug)]
 pub(crate) struct OrderingTicket {
     sequencer: Arc<InstructionSequencer>,
@@ -156,7 +156,7 @@ impl OrderingTicket {
 
     /// Waits for the earlier instructions with the same reference or terms, and returns any whose outcome is unknown.
     /// Instructions of other requests that finished before this call are ignored.
-    pub(crate) async fn wait(&mut self, request: &Arc<dyn Caller>) -> Vec<Arc<Instruction>> {
+    pub(crate) async fn wait_and_collect_in_doubt(&mut self, request: &Arc<dyn Caller>) -> Vec<Arc<Instruction>> {
         let is_same_request = |in_doubt: &InDoubtInstruction| {
             std::ptr::addr_eq(in_doubt.originating_caller.as_ptr(), Arc::as_ptr(request))
         };

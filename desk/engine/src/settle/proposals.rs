@@ -219,7 +219,7 @@ impl ProposalService {
             }
             // Another transaction spent an allocation first, so read the proposal again to check whether it is already
             // refunded.
-            Err(error) if error.is_conflict() => {
+            Err(error) if error.is_ledger_state_conflict() => {
                 self.follower.wait_until_caught_up().await?;
                 let record = self.find_by_terms(visibility, &terms).await?;
                 if is_cancellation_complete(&record, &party, kind) {

@@ -73,7 +73,7 @@ impl StartupRecovery {
         // the journal was built from. Verification is awaited separately, because catching up returns immediately if
         // the ledger is empty.
         self.wait_for_journal_catch_up().await;
-        self.follower.wait_until_ledger_verified().await;
+        self.follower.wait_until_continuity_verified().await;
         let is_own_outbox = self.journal.owns_outbox().await.map_err(DeskFault::JournalFailed)?;
         let finished_transactions =
             if is_own_outbox { self.resubmit_outbox_until_resolved().await? } else { self.look_up_outcomes().await? };
@@ -127,7 +127,7 @@ impl StartupRecovery {
     /// already received.
     async fn look_up_outcomes(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
         let mut outcomes = Vec::new();
-        'kept: for sent in self.load_outbox().await? {
+        'outbox: for sent in self.load_outbox().await? {
             let client = self.client.reading_as(signers_of(&sent));
             let status = loop {
                 match client.transaction(&sent.id(), Consistency::Linearizable, false).await {
@@ -139,7 +139,7 @@ impl StartupRecovery {
                             || self.is_outcome_unreadable(&sent) =>
                     {
                         outcomes.push((sent, true));
-                        continue 'kept;
+                        continue 'outbox;
                     }
                     // Retry without logging, because the task that follows the ledger already logs the failure.
                     Err(_problem) => sleep(RETRY_PAUSE).await,

@@ -95,7 +95,8 @@ impl Resolver {
                 let (reference, [delivered, received]) =
                     (self.resolve_reference(instruction, party).await?, self.resolve_legs(instruction, party).await?);
                 let terms = Terms::referenced(vec![delivered, received], &party, &reference);
-                let terms = Terms { nonce: instruction.further.terms_nonce.unwrap_or(terms.nonce), ..terms };
+                let terms =
+                    Terms { nonce: instruction.additional_references.terms_nonce.unwrap_or(terms.nonce), ..terms };
                 DeskOperation::ActionWithReference(reference, LedgerAction::Propose(terms, instruction.expires_in()?))
             }
             InstructionAction::Accept => DeskOperation::ActionWithReference(
@@ -158,7 +159,7 @@ impl Resolver {
         let swap = DeskSwap::new(
             terms,
             [(party, own_reference.clone()), (received.payer, counterparty_reference)],
-            &instruction.further,
+            &instruction.additional_references,
         );
         Ok(DeskOperation::ActionWithReference(own_reference, LedgerAction::Swap(Box::new(swap))))
     }

@@ -22,8 +22,8 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use super::gate::ImmediateInstructionReference;
 use super::resolver::check_record_matches_action;
+use super::stop_enforcer::ImmediateInstructionReference;
 use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::base::keyed::RefCountedMap;
 use crate::base::recent_activity::RecentActivity;
@@ -37,10 +37,10 @@ use crate::model::instruction::{Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
 use crate::settle::decimals::{DecimalsGuard, ResolvedInstruction};
 use crate::settle::direct::DirectTransactionSender;
-use crate::settle::gate::SettlementGate;
 use crate::settle::ordering::{InstructionSequencer, OrderingKey, OrderingKeyUse, OrderingTicket};
 use crate::settle::proposals::ProposalService;
 use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, ResolvedOperation, Resolver};
+use crate::settle::stop_enforcer::SettlementStopEnforcer;
 use crate::settle::strategies::ContentionStrategies;
 
 pub(crate) use netting::NettingFailure;
@@ -77,7 +77,7 @@ pub struct Settler {
     names: Arc<NameRegistry>,
     resolver: Arc<Resolver>,
     decimals_guard: Arc<DecimalsGuard>,
-    gate: Arc<SettlementGate>,
+    stop_enforcer: Arc<SettlementStopEnforcer>,
     committer: Committer,
     proposals: Arc<ProposalService>,
     presenter: Arc<SettlementPresenter>,
@@ -91,7 +91,7 @@ impl Settler {
         client: &Client,
         names: &Arc<NameRegistry>,
         decimals: &Arc<DecimalsGuard>,
-        gate: &Arc<SettlementGate>,
+        stop_enforcer: &Arc<SettlementStopEnforcer>,
         committer: Committer,
         presenter: &Arc<SettlementPresenter>,
         recent_activity: &Arc<RecentActivity>,
@@ -101,7 +101,7 @@ impl Settler {
             names: Arc::clone(names),
             resolver: Arc::clone(decimals.resolver()),
             decimals_guard: Arc::clone(decimals),
-            gate: Arc::clone(gate),
+            stop_enforcer: Arc::clone(stop_enforcer),
             proposals: Arc::clone(&committer.proposals),
             committer,
             presenter: Arc::clone(presenter),
@@ -150,7 +150,7 @@ impl Settler {
     }
 
     /// Whether any immediate instruction is in flight.
-    pub(crate) fn is_busy(&self) -> bool {
+    pub(crate) fn has_instructions_in_flight(&self) -> bool {
         self.in_flight_permits.available_permits() < IN_FLIGHT_INSTRUCTIONS_MAX
     }
 
@@ -202,7 +202,9 @@ impl Settler {
         if let Some(key_use) = ordering_key_use_for_action(instruction.action) {
             ticket.register_terms(Box::pin(self.resolve_terms_id(instruction)).await, key_use).await;
         }
-        let Some(unknown) = ticket.wait(caller).await.into_iter().find(|unknown| **unknown != *instruction) else {
+        let Some(unknown) =
+            ticket.wait_and_collect_in_doubt(caller).await.into_iter().find(|unknown| **unknown != *instruction)
+        else {
             return Ok(());
         };
         ticket.mark_outcome_unknown(unknown, caller);
@@ -258,18 +260,23 @@ impl Settler {
         instruction: &Instruction,
     ) -> Result<(Party, SettlementRecord), EngineError> {
         caller.check_still_valid()?;
-        let resolution =
-            match self.decimals_guard.resolve(&*self.gate.enforce_approval_thresholds(caller, &[]), instruction).await?
-            {
-                ResolvedInstruction::Resolved(resolution) => resolution,
-                ResolvedInstruction::AlreadySettled(resolution, record) => return Ok((resolution.party, *record)),
-            };
-        let used_references =
-            ImmediateInstructionReference::list_for_instruction(&**caller, &resolution, &instruction.further);
-        let guard = self.gate.register_in_flight(&used_references).await;
-        self.gate.check_references_unblocked(&used_references).await?;
+        let resolution = match self
+            .decimals_guard
+            .resolve(&*self.stop_enforcer.enforce_approval_thresholds(caller, &[]), instruction)
+            .await?
+        {
+            ResolvedInstruction::Resolved(resolution) => resolution,
+            ResolvedInstruction::AlreadySettled(resolution, record) => return Ok((resolution.party, *record)),
+        };
+        let used_references = ImmediateInstructionReference::list_for_instruction(
+            &**caller,
+            &resolution,
+            &instruction.additional_references,
+        );
+        let guard = self.stop_enforcer.register_in_flight(&used_references).await;
+        self.stop_enforcer.check_references_unblocked(&used_references).await?;
         let result = self
-            .submit(&*self.gate.enforce_approval_thresholds(caller, &used_references), instruction, resolution)
+            .submit(&*self.stop_enforcer.enforce_approval_thresholds(caller, &used_references), instruction, resolution)
             .await;
         guard.finish(result.as_ref().is_err_and(EngineError::is_outcome_unknown));
         result
@@ -290,7 +297,7 @@ impl Settler {
                 Box::pin(self.committer.swap_at_most_once(&self.names, caller, &swap)).await?
             }
             DeskOperation::ActionWithReference(reference, action) => {
-                let second = instruction.further.second_reference.as_ref();
+                let second = instruction.additional_references.second_reference.as_ref();
                 match self.committer.commit_at_most_once(caller, &signer()?, reference, second, &action).await {
                     Ok(record) => record,
                     Err(error) => {
@@ -388,7 +395,7 @@ impl Committer {
                     .ok_or_else(|| outcome_unknown_error("the settlement is not in the journal"))?,
                 // After a conflict, look up the reference on the ledger, because another desk may have executed the
                 // same instruction and consumed the funds or the proposal.
-                Err(error) if error.is_conflict() => {
+                Err(error) if error.is_ledger_state_conflict() => {
                     Box::pin(self.settlement_lookup.find_on_ledger(party, &reference)).await?.ok_or(error)?
                 }
                 Err(error) => return Err(error),

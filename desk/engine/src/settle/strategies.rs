@@ -19,7 +19,7 @@ use crate::base::error::DeskFault;
 
 /// The maximum number of retries after a transaction conflict. Desks that share a key compete for the same positions,
 /// and retrying hides those conflicts from callers.
-const RETRIES_MAX: u32 = 64;
+const CONFLICT_RETRIES_MAX: u32 = 64;
 /// The maximum number of cached `JointSwaps` handles, each of which settles the swaps between two parties. Each runs a
 /// task, and their number grows quadratically with the number of parties.
 const SWAP_SETTLERS_MAX: usize = 4_096;
@@ -74,7 +74,7 @@ impl ContentionStrategies {
         let options = StrategyOptions {
             outbox: Some(outbox.clone()),
             submitter: Some(Submitter::start(client, SubmitterOptions::default())),
-            retries_max: RETRIES_MAX,
+            retries_max: CONFLICT_RETRIES_MAX,
             ..StrategyOptions::default()
         };
         let by_asset = by_asset.into_iter().map(resolve_asset).collect::<Result<_, _>>()?;

@@ -43,12 +43,12 @@ impl DeskSwap {
     }
 
     /// Returns the asset that each party delivers.
-    pub(crate) fn assets(&self) -> [AssetType; 2] {
+    pub(crate) fn delivered_assets(&self) -> [AssetType; 2] {
         [0, 1].map(|leg| self.terms.legs[leg].asset)
     }
 
     /// Fails if either party's delivery exceeds the caller's limits.
-    pub(crate) fn check_limits(&self, caller: &dyn Caller) -> Result<(), EngineError> {
+    pub(crate) fn check_delivery_limits(&self, caller: &dyn Caller) -> Result<(), EngineError> {
         Ok(self.parties.iter().try_for_each(|party| caller.check_may_deliver(party, &self.terms.legs))?)
     }
 

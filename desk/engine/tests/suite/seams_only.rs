@@ -26,7 +26,7 @@ impl KeyService for SingleKeyService {
         Ok(BTreeMap::from([("alice".to_owned(), signer)]))
     }
 
-    fn create(&self, _name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
+    fn create_key(&self, _name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
         Err(DeskFault::InvalidSettings("there is one key".to_owned()))
     }
 }
@@ -84,8 +84,8 @@ pub(crate) async fn settle(
         expires_in: None,
         counterparty_reference: None,
         terms: None,
-        earlier_references: Vec::new(),
-        further: desk_engine::AdditionalReferences::default(),
+        legacy_references: Vec::new(),
+        additional_references: desk_engine::AdditionalReferences::default(),
     };
     Ok(engine.settler().settle(Arc::new(UnrestrictedCaller), 0, instruction).await?.transaction)
 }
@@ -142,8 +142,8 @@ fn later_instructions_in_a_request_do_not_overtake_one_with_an_unknown_outcome()
                 expires_in: None,
                 counterparty_reference: None,
                 terms: None,
-                earlier_references: Vec::new(),
-                further: desk_engine::AdditionalReferences::default(),
+                legacy_references: Vec::new(),
+                additional_references: desk_engine::AdditionalReferences::default(),
             };
             engine.settler().begin(Arc::clone(&request), 0, instruction).await.unwrap()
         };

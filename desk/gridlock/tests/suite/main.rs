@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use gridlock::{Gridlock, GridlockResolution, Movement, SearchBudget, WeightedTrade};
+use gridlock::{Gridlock, GridlockResolution, SearchBudget, TradeLeg, WeightedTrade};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
@@ -12,7 +12,7 @@ const ACCOUNT_COUNT: usize = 5;
 
 fn payment(from: usize, to: usize, amount: u128) -> WeightedTrade {
     WeightedTrade {
-        legs: vec![Movement { payer_account: from, receiver_account: to, amount }],
+        legs: vec![TradeLeg { payer_account: from, receiver_account: to, amount }],
         weight: u64::try_from(amount).unwrap_or(u64::MAX),
     }
 }
@@ -51,7 +51,7 @@ fn best_weight(gridlock: &Gridlock, trades_max: usize) -> u128 {
 }
 
 fn arbitrary_gridlocks(amounts: impl Strategy<Value = u128> + Clone) -> impl Strategy<Value = Gridlock> {
-    let leg = (0..ACCOUNT_COUNT, 0..ACCOUNT_COUNT, amounts.clone()).prop_map(|(from, to, amount)| Movement {
+    let leg = (0..ACCOUNT_COUNT, 0..ACCOUNT_COUNT, amounts.clone()).prop_map(|(from, to, amount)| TradeLeg {
         payer_account: from,
         receiver_account: to,
         amount,
@@ -83,7 +83,7 @@ proptest! {
 
     #[test]
     fn the_result_is_never_worse_than_gross_settlement_for_any_budget(gridlock in arbitrary_gridlocks(1..30_u128), work in 0..30_000_u64, trades_max in 0..16_usize) {
-        let resolution = gridlock.resolve(SearchBudget { steps_max: work, trades_max }, &|| false);
+        let resolution = gridlock.resolve(SearchBudget { steps_max: work, selected_trades_max: trades_max }, &|| false);
         prop_assert_eq!(feasible_weight(&gridlock, &resolution.selected_trade_indices), Some(resolution.weight));
         prop_assert_eq!(resolution.gross_settlement_weight, gross_settlement_weight(&gridlock, trades_max));
         prop_assert!(resolution.weight >= resolution.gross_settlement_weight && resolution.selected_trade_indices.len() <= trades_max);
@@ -108,7 +108,7 @@ fn a_long_cycle_is_found_among_thousands_of_other_trades() {
         account_balances: vec![0; 1_200],
         trades: random_payments(3_000, 1_000).into_iter().chain(cycle).collect(),
     };
-    let resolution = gridlock.resolve(SearchBudget { steps_max: 10_000_000, trades_max: 256 }, &|| false);
+    let resolution = gridlock.resolve(SearchBudget { steps_max: 10_000_000, selected_trades_max: 256 }, &|| false);
     assert!((3_000..3_200).all(|index| resolution.selected_trade_indices.contains(&index)));
     assert_eq!(
         resolve(&Gridlock { trades: gridlock.trades[3_000..].to_vec(), ..gridlock }, 199).selected_trade_indices,
@@ -120,7 +120,7 @@ fn a_long_cycle_is_found_among_thousands_of_other_trades() {
 fn a_chain_in_the_wrong_order_settles_as_far_as_the_limit_allows() {
     let trades = (0..1_000).rev().map(|step| payment(step, step + 1, 7)).collect();
     let gridlock = Gridlock { account_balances: [vec![7], vec![0; 1_000]].concat(), trades };
-    let resolution = gridlock.resolve(SearchBudget { steps_max: 10_000_000, trades_max: 256 }, &|| false);
+    let resolution = gridlock.resolve(SearchBudget { steps_max: 10_000_000, selected_trades_max: 256 }, &|| false);
     assert_eq!(resolution.selected_trade_indices, (744..1_000).collect::<Vec<_>>());
 }
 
@@ -139,7 +139,7 @@ fn sums_beyond_128_bits_are_exact() {
 #[test]
 fn the_search_is_deterministic_for_a_given_budget_and_can_be_interrupted() {
     let gridlock = Gridlock { account_balances: vec![1_000; 10], trades: random_payments(200, 10) };
-    let budget = SearchBudget { steps_max: 20_000_000, trades_max: 256 };
+    let budget = SearchBudget { steps_max: 20_000_000, selected_trades_max: 256 };
     let resolution = gridlock.resolve(budget, &|| false);
     assert!(resolution.weight > resolution.gross_settlement_weight);
     assert_eq!(gridlock.resolve(budget, &|| false), resolution);

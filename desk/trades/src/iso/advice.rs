@@ -65,7 +65,7 @@ impl IsoMessage {
             TradeDifference::DeliveredQuantity => by_direction("DQUA", "DMON"),
             TradeDifference::ReceivedQuantity => by_direction("DMON", "DQUA"),
             TradeDifference::BothQuantities | TradeDifference::UnitsVersusFaceAmount => "DQUA",
-            TradeDifference::Date => "DDAT",
+            TradeDifference::SettlementDate => "DDAT",
         };
         let identification = wrap_in_path(
             "TxId",
@@ -98,7 +98,7 @@ impl IsoMessage {
             let matching_status = match (is_matched, outcome.reason) {
                 (None, _) => String::new(),
                 (Some(true), _) => wrap_in_path("MtchgSts/Mtchd", ""),
-                (Some(false), Some(UnsettledReason::Mismatch(difference))) => unmatched(code_of(difference)),
+                (Some(false), Some(UnsettledReason::TermsMismatch(difference))) => unmatched(code_of(difference)),
                 (Some(false), Some(UnsettledReason::ReferenceMismatch)) => unmatched("IIND"),
                 (Some(false), _) => unmatched("CMIS"),
             };
@@ -125,7 +125,7 @@ impl IsoMessage {
             (_, Some(UnsettledReason::CounterpartyInsufficientFunds)) => {
                 accepted_status + &pending(by_direction("CMON", "CLAC"))
             }
-            (_, Some(UnsettledReason::Mismatch(difference))) => unmatched(code_of(difference)),
+            (_, Some(UnsettledReason::TermsMismatch(difference))) => unmatched(code_of(difference)),
             (LineStatus::AwaitingCounterparty, Some(UnsettledReason::ReferenceMismatch)) => {
                 let reasons = reason("Rsn", "IIND") + &wrap_in_path("Rsn/Cd/Cd", "CMIS");
                 accepted_status + &wrap_in_path("MtchgSts/Umtchd", &reasons)
@@ -147,7 +147,7 @@ impl IsoMessage {
             self.copy_element_as_xml(PAYMENT_TYPE_PATH, "Pmt"),
             self.copy_element_as_xml(COMMON_ID_PATH, "CmonId"),
         ];
-        let [securities, cash] = self.settled_legs(outcome);
+        let [securities, cash] = self.settled_securities_and_cash(outcome);
         let amount = cash.as_ref().and_then(|cash| self.settled_amount_element(cash));
         let cash_note = cash.filter(|_| amount.is_none()).map(|cash| format!(", against {cash}")).unwrap_or_default();
         let warning = if outcome.may_be_duplicate { DUPLICATE_WARNING } else { "" };
@@ -204,7 +204,7 @@ impl IsoMessage {
 
     /// Returns the securities and cash that settled. A tolerance or an amendment can make them differ from the
     /// message's amounts.
-    fn settled_legs(&self, outcome: &LineOutcome) -> [Option<TextAmount>; 2] {
+    fn settled_securities_and_cash(&self, outcome: &LineOutcome) -> [Option<TextAmount>; 2] {
         let crate::SettledAmounts { delivered: given, received } = outcome.settled_amounts.clone().unwrap_or_default();
         if self.text_at(MOVEMENT_TYPE_PATH) == Some("DELI") { [given, received] } else { [received, given] }
     }

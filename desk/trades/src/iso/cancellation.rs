@@ -1,6 +1,6 @@
 //! Parses a cancellation request (sese.020) to identify the instruction that it cancels.
 
-use super::instruction::party_paths;
+use super::instruction::party_and_counterparty_paths;
 use super::messages::IsoMessage;
 use crate::fault::LineFault;
 use crate::line::{CancellationTarget, DueStatus, FileLine, IdentifierRole, LineOperation, TextAmount};
@@ -11,8 +11,8 @@ impl IsoMessage {
     /// Interprets a cancellation request. An invalid request cancels nothing, but puts the named instruction on hold if
     /// it is in the same file.
     pub(super) fn parse_cancellation(&self) -> FileLine {
-        let [own_side, other_side] =
-            party_paths(self.text_at(MOVEMENT_TYPE_PATH) == Some("DELI")).map(|side| format!("TxDtls/{side}"));
+        let [own_side, other_side] = party_and_counterparty_paths(self.text_at(MOVEMENT_TYPE_PATH) == Some("DELI"))
+            .map(|side| format!("TxDtls/{side}"));
         let party = self.party_name("AcctOwnr").or_else(|| self.party_name(&own_side)).map(str::to_owned);
         let (mut line, stated) = match self.parse_cancellation_target() {
             Ok(stated) => (

@@ -140,7 +140,7 @@ impl IsoMessage {
             ));
         }
         let delivers = self.required_code(MOVEMENT_TYPE_PATH, ["DELI", "RECE"])? == "DELI";
-        let [own_side, other] = party_paths(delivers);
+        let [own_side, other] = party_and_counterparty_paths(delivers);
         let owner = self.party_name("QtyAndAcctDtls/AcctOwnr").or_else(|| self.party_name(own_side));
         let party = owner.map_or_else(|| conventions.default_party(self.line), |owner| Ok(owner.to_owned()))?;
         let counterparty = self.party_name(other).ok_or_else(|| LineFault::new(other, "is missing"))?.to_owned();
@@ -239,7 +239,7 @@ impl IsoMessage {
     fn additional_identifiers(&self) -> Vec<AdditionalIdentifier> {
         let delivers = self.text_at(MOVEMENT_TYPE_PATH) == Some("DELI");
         let ([own_side, other], parties) =
-            (party_paths(delivers), [IdentifierRole::Party, IdentifierRole::Counterparty]);
+            (party_and_counterparty_paths(delivers), [IdentifierRole::Party, IdentifierRole::Counterparty]);
         let [paid, pays] = if delivers { parties } else { [parties[1], parties[0]] };
         let name_paths = [
             ("QtyAndAcctDtls/AcctOwnr", IdentifierRole::Party),
@@ -318,7 +318,7 @@ impl IsoMessage {
 }
 
 /// Returns the XML paths of the sender's and the counterparty's `Pty1` elements, in that order.
-pub(super) const fn party_paths(delivers: bool) -> [&'static str; 2] {
+pub(super) const fn party_and_counterparty_paths(delivers: bool) -> [&'static str; 2] {
     let [delivering, receiving] = ["DlvrgSttlmPties/Pty1", "RcvgSttlmPties/Pty1"];
     if delivers { [delivering, receiving] } else { [receiving, delivering] }
 }

@@ -72,7 +72,7 @@ struct OpenElement {
     name: String,
     namespace: Arc<str>,
     line: u64,
-    has_message: bool,
+    contains_message: bool,
 }
 
 /// An ISO 20022 business application header (`AppHdr`). It applies to the next message and to all later messages in the
@@ -127,7 +127,7 @@ impl<R: Read> IsoMessageReader<R> {
                         open_elements.last().is_none_or(|parent| parent.namespace != closed.namespace);
                     let is_message =
                         closed.name == "Document" || (is_new_namespace && is_message_namespace(&closed.namespace));
-                    if is_message && !closed.has_message {
+                    if is_message && !closed.contains_message {
                         let OpenElement { name, namespace, line, .. } = closed;
                         break IsoMessage {
                             line,
@@ -142,7 +142,7 @@ impl<R: Read> IsoMessageReader<R> {
                 _ => {}
             }
         };
-        self.open_elements.iter_mut().for_each(|ancestor| ancestor.has_message = true);
+        self.open_elements.iter_mut().for_each(|ancestor| ancestor.contains_message = true);
         let header = self.header.as_mut().filter(|header| !header.is_attached_to_message || header.depth.is_some());
         let copy = header.and_then(|header| {
             header.is_attached_to_message = true;
@@ -258,7 +258,7 @@ impl<R: Read> IsoMessageReader<R> {
                     self.open_elements.last().map(|parent| &parent.namespace).filter(|it| ***it == *namespace);
                 let namespace = inherited_namespace.map_or_else(|| Arc::from(&*namespace), Arc::clone);
                 let name = String::from_utf8_lossy(name.as_ref()).into_owned();
-                self.open_elements.push(OpenElement { name, namespace, line, has_message: false });
+                self.open_elements.push(OpenElement { name, namespace, line, contains_message: false });
                 XmlEvent::Opened { attributes: attributes_of(&tag).map_err(|fault| xml_error(line, fault))? }
             }
             Event::End(_) => XmlEvent::Closed(self.open_elements.pop()),

@@ -59,7 +59,7 @@ impl SeenElements {
     /// Lists the elements that contain a value, divided into those that were read and those that were ignored.
     pub(super) fn field_mapping_report(&self) -> FieldMappingReport {
         let mut report = FieldMappingReport { is_for_xml_file: true, ..FieldMappingReport::default() };
-        for (path, known) in self.0.values().flatten().filter(|(_, known)| known.has_text()) {
+        for (path, known) in self.0.values().flatten().filter(|(_, known)| known.may_contain_text()) {
             match known.treatment {
                 ElementTreatment::Read(meaning) => report.used_fields_with_meanings.push((path.clone(), meaning)),
                 ElementTreatment::IgnoredIfValueIn(..) => {
@@ -96,7 +96,7 @@ impl SeenElements {
 }
 
 impl KnownElement {
-    fn has_text(&self) -> bool {
+    fn may_contain_text(&self) -> bool {
         self.allowed_children.is_empty() || self.allowed_children.starts_with('@')
     }
 
@@ -105,8 +105,8 @@ impl KnownElement {
             return Err("is in a different namespace from its message".to_owned());
         }
         match self.treatment {
-            _ if !self.has_text() && element.text.is_empty() => Ok(()),
-            _ if !self.has_text() => {
+            _ if !self.may_contain_text() && element.text.is_empty() => Ok(()),
+            _ if !self.may_contain_text() => {
                 Err(format!("contains the text {} where child elements are expected", quoted(&element.text)))
             }
             ElementTreatment::Refused(reason) => Err(reason.to_owned()),

@@ -124,11 +124,13 @@ impl ParsedRow<'_> {
             }
             ColumnTopic::SettlementDate | RecognisedButUnused(SettlementDate) => self.date_ambiguity(index, value),
             ColumnTopic::Currency | RecognisedButUnused(Currency) => self.currency_ambiguity(heading, value),
-            ColumnTopic::Scale if THOUSANDS_WORDS.occurs_in(value) || matches!(value, "000" | "'000" | "k" | "K") => {
+            ColumnTopic::PriceScale
+                if THOUSANDS_WORDS.occurs_in(value) || matches!(value, "000" | "'000" | "k" | "K") =>
+            {
                 Some(POSSIBLE_SCALE_FACTOR)
             }
-            ColumnTopic::Scale if self.indicates_minor_units(heading, value) => Some(POSSIBLE_SCALE_FACTOR),
-            ColumnTopic::Scale => self.number_ambiguity(index, value, POSSIBLE_PRICE_FACTOR, |row, it| {
+            ColumnTopic::PriceScale if self.indicates_minor_units(heading, value) => Some(POSSIBLE_SCALE_FACTOR),
+            ColumnTopic::PriceScale => self.number_ambiguity(index, value, POSSIBLE_PRICE_FACTOR, |row, it| {
                 it.equals(ONE) || (!row.is_cash_computed && (row.price.is_some() || row.is_net_amount))
             }),
             ColumnTopic::Charge => {
@@ -167,13 +169,13 @@ impl ParsedRow<'_> {
             } else {
                 MAY_CONTRADICT_ROW
             }),
-            ColumnTopic::Name => self.party_or_asset_ambiguity(value),
+            ColumnTopic::PartyOrSecurityName => self.party_or_asset_ambiguity(value),
             ColumnTopic::Remark | ColumnTopic::Irrelevant => {
                 ambiguous_unless(!is_blocking_remark(value), MAY_BLOCK_SETTLEMENT).or_else(|| {
                     is_debit(value).filter(|_| value.len() > 3).and_then(|_| self.direction_ambiguity(index, value))
                 })
             }
-            ColumnTopic::BondTerm => None,
+            ColumnTopic::BondAttribute => None,
             // Treat a `book` column as the row's owning party only if the value looks like an account name, because the
             // column usually names a trading book.
             ColumnTopic::Unknown if normalised_key(heading) == "book" && OWNER_WORDS.occurs_in(value) => {
@@ -215,7 +217,7 @@ impl ParsedRow<'_> {
             Some(POSSIBLE_SCALE_FACTOR)
         } else {
             self.numeric_cell(index)
-                .and_then(|figure| self.unknown_number_ambiguity(&figure))
+                .and_then(|figure| self.unknown_column_number_ambiguity(&figure))
                 .or_else(|| self.party_or_asset_ambiguity(value))
         }
     }
@@ -321,7 +323,7 @@ impl ParsedRow<'_> {
 
     /// Checks whether a number in an unknown column may be an amount. An integer without a unit is assumed to be a
     /// code, and a percentage to be a rate.
-    fn unknown_number_ambiguity(&self, figure: &NumericCell<'_>) -> Option<Ambiguity> {
+    fn unknown_column_number_ambiguity(&self, figure: &NumericCell<'_>) -> Option<Ambiguity> {
         let is_asset = |unit: &str| {
             currency::is_currency(unit)
                 || (unit.starts_with('[') && unit.contains(currency::is_currency_sign))
@@ -384,8 +386,9 @@ impl ParsedRow<'_> {
             Some(whole) => in_hundredths && currency::can_refer_to_asset(whole, &cash.asset),
             None => currency::can_refer_to_asset(value, &cash.asset),
         };
-        let mentions_settlement =
-            |column| self.layout.heading_by_kind.get(&column).is_some_and(|it| SETTLEMENT_HEADINGS.occurs_in(&it.name));
+        let mentions_settlement = |column| {
+            self.layout.preferred_heading_by_kind.get(&column).is_some_and(|it| SETTLEMENT_HEADINGS.occurs_in(&it.name))
+        };
         let applies_to_other_number = OTHER_CURRENCY_HEADINGS.occurs_in(heading)
             || (mentions_settlement(Amount) && mentions_settlement(Currency));
         ambiguous_unless(
@@ -434,7 +437,7 @@ impl ParsedRow<'_> {
         let (own, other) = if buys { (buyer, seller) } else { (seller, buyer) };
         let party_in_column = |column| self.layout.cell_text(self.row, column);
         party_in_column(Party)
-            .or(self.conventions.sole_candidate_party())
+            .or(self.conventions.sole_default_party())
             .is_none_or(|party| !self.is_same_party(party, other))
             && party_in_column(Counterparty).is_none_or(|party| !self.is_same_party(party, own))
     }

@@ -181,7 +181,7 @@ impl<'a> RowReader<'a> {
         let is_overridden = |other: &ColumnHeading| {
             mentions_settlement(heading)
                 && !mentions_settlement(other)
-                && self.layout.heading_by_kind.get(&Currency).is_some_and(mentions_settlement)
+                && self.layout.preferred_heading_by_kind.get(&Currency).is_some_and(mentions_settlement)
         };
         let currency_columns =
             self.layout.columns_of_kind(Currency).filter(|other| column == Some(Currency) && !is_overridden(other));
@@ -198,7 +198,7 @@ impl<'a> RowReader<'a> {
             Some(whole) if heading.interpretation == ValueInterpretation::Hundredths => Ok(whole),
             // Refuse a subunit code such as `GBX` (pence), unless it is the symbol of a known asset.
             Some(_) if name != name.to_ascii_uppercase() || self.resolve_asset(name).is_none() => {
-                Err(self.hundredths_fault(heading, value, name))
+                Err(self.currency_subunit_fault(heading, value, name))
             }
 
             Some(_) | None => Ok(name),

@@ -24,7 +24,7 @@ const CASH_AMOUNT_TOLERANCE_PERCENT: u128 = 25;
 const PRICE_COLUMN_MEANINGS: &[&str] = &["price_in_percent", "price_per_unit", "price_in_hundredths"];
 
 impl TableLayout {
-    /// Returns whether the table has columns whose values [`ColumnAudit`] must check for ambiguities, such as unmapped
+    /// Returns whether the table has columns whose values [`ColumnAmbiguityChecker`] must check for ambiguities, such as unmapped
     /// columns or a price.
     pub(super) fn needs_ambiguity_check(&self) -> bool {
         !self.unmapped_columns.is_empty()
@@ -35,7 +35,7 @@ impl TableLayout {
 }
 
 /// Checks every data row of a table for ambiguous values, and records at most one question for the user per column.
-pub(super) struct ColumnAudit<'a> {
+pub(super) struct ColumnAmbiguityChecker<'a> {
     layout: &'a TableLayout,
     bond_column_indices: Vec<usize>,
     /// The column index and the question for the user about the first price without a unit. The question is asked only
@@ -49,7 +49,7 @@ pub(super) struct ColumnAudit<'a> {
     column_questions: Vec<(usize, AmbiguityQuestion)>,
 }
 
-impl<'a> ColumnAudit<'a> {
+impl<'a> ColumnAmbiguityChecker<'a> {
     pub(super) fn new(layout: &'a TableLayout) -> Self {
         let may_be_cash = |topic| matches!(topic, ColumnTopic::Unknown | ColumnTopic::Irrelevant);
         let near_cash_columns =
@@ -163,7 +163,7 @@ impl<'a> ColumnAudit<'a> {
         let Some(chosen) = layout.columns_of_kind(Security).find(|it| Some(it.index) == security) else { return };
         let Some(name) = row.value(chosen.index).filter(|name| facts.resolve_asset(name).is_some()) else { return };
         for other in layout.columns_of_kind(Security).filter(|other| other.index != chosen.index) {
-            let is_as_reliable = (other.is_identifier() && !chosen.is_identifier())
+            let is_as_reliable = (other.is_global_security_id() && !chosen.is_global_security_id())
                 || normalised_key(&other.name) == normalised_key(&chosen.name);
             if is_as_reliable
                 && row

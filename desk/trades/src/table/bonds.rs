@@ -66,17 +66,17 @@ impl ParsedRow<'_> {
 
     fn suggests_percentage(&self, column: &UnmappedColumn, value: &str) -> bool {
         use ColumnTopic::{
-            BlockingFlag, Currency, Name, Quantity, RecognisedButUnused, Remark, Scale, TransactionType, Unknown,
-            Version,
+            BlockingFlag, Currency, PartyOrSecurityName, PriceScale, Quantity, RecognisedButUnused, Remark,
+            TransactionType, Unknown, Version,
         };
         let has_topic = |topics: &[ColumnTopic]| topics.contains(&column.topic);
         let is_code = || BOND_CODES.matches(&normalised_key(value));
         let is_bond = || (BOND_WORDS.occurs_in(value) || is_code()) && !self.is_asset_symbol(value);
         !has_topic(&[BlockingFlag, Version, Quantity, RecognisedButUnused(ColumnKind::Quantity)])
             && ((has_topic(&[Currency]) && currency::code_for_subunit(value).is_some())
-                || (has_topic(&[Scale, Unknown, TransactionType])
+                || (has_topic(&[PriceScale, Unknown, TransactionType])
                     && (value == "%" || HUNDREDTHS_WORDS.matches(&normalised_key(value))))
-                || (has_topic(&[Scale, Unknown, TransactionType, Name, Remark]) && is_bond())
+                || (has_topic(&[PriceScale, Unknown, TransactionType, PartyOrSecurityName, Remark]) && is_bond())
                 || has_coupon(value)
                 || self.is_hundredth_of_cash(column))
     }

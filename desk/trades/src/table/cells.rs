@@ -40,7 +40,7 @@ impl TableLayout {
             {
                 cell.clone_from(shown);
             }
-            let Some(CellKind::Number { displayed_text: shown, identifier_text: label, local_currency }) = kind else {
+            let Some(CellKind::Number { displayed_text: shown, identifier_text: label, locale_currency }) = kind else {
                 continue;
             };
             if has_numbers {
@@ -51,7 +51,7 @@ impl TableLayout {
                 {
                     *cell = shown;
                 }
-                if let Some((code, (digits, sign))) = local_currency.as_deref().zip(cell.split_once(' '))
+                if let Some((code, (digits, sign))) = locale_currency.as_deref().zip(cell.split_once(' '))
                     && !names_currency
                     && currency::can_refer_to_asset(sign, code)
                 {

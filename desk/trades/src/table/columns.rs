@@ -318,7 +318,7 @@ impl ColumnHeading {
     }
 
     /// Whether the column contains globally unique security identifiers, such as ISINs, as opposed to tickers.
-    pub(super) fn is_identifier(&self) -> bool {
+    pub(super) fn is_global_security_id(&self) -> bool {
         WordList("*isin cusip sedol wkn").matches(&normalised_key(&self.name))
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Seek, SeekFrom};
 
-use super::audit::ColumnAudit;
+use super::audit::ColumnAmbiguityChecker;
 use super::columns::ColumnKind::{Price, Quantity, Security, Side};
 use super::columns::ColumnMeaning;
 use super::duplicate_rows::DuplicateRowDetector;
@@ -133,7 +133,7 @@ fn choose_sheet<'a>(
         let layout = TableLayout::detect(source, &TextFormat::for_sheet(&sheet.byte_range), &mapping.settings, false)?;
         candidates.extend(
             layout
-                .filter(|it| it.missing_column().is_none() || it.heading_by_kind.len() >= KNOWN_HEADINGS_MIN)
+                .filter(|it| it.missing_column().is_none() || it.preferred_heading_by_kind.len() >= KNOWN_HEADINGS_MIN)
                 .map(|_| sheet),
         );
     }
@@ -214,7 +214,7 @@ fn review_table(
     }
     // Check for ambiguous columns in a second scan, because the decimal mark and date order may not be known until the
     // last row.
-    let mut audit = ColumnAudit::new(&layout);
+    let mut audit = ColumnAmbiguityChecker::new(&layout);
     let mut rows = layout.row_reader(&mut source, &text_format)?;
     while let Some(row) = if layout.needs_ambiguity_check() { layout.next_row(&mut rows)? } else { None } {
         if layout.is_data_row(&row) {

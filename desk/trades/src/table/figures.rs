@@ -65,7 +65,7 @@ pub(super) struct RowNumericValues<'a> {
     /// Whether the row has a second currency besides the settlement currency, so that its numbers cannot be compared.
     pub(super) has_second_currency: bool,
     /// The possible gross amounts computed from the price, each with its rounding tolerance.
-    gross_amounts_from_price: Vec<(Decimal, Decimal)>,
+    computed_gross_amounts_with_tolerance: Vec<(Decimal, Decimal)>,
     stated_gross_amounts: Vec<Decimal>,
     charges: Vec<Decimal>,
 }
@@ -100,8 +100,9 @@ impl<'a> RowNumericValues<'a> {
             .next()
             .and_then(|heading| NumericCell::parse(row, heading.index, conventions));
         let quantity = quantity.and_then(|quantity| Decimal::parse(&quantity.number));
-        let factors =
-            numbers(ColumnTopic::Scale).chain(numbers_in_columns(&[PriceFactor])).chain([Decimal::from_integer(1)]);
+        let factors = numbers(ColumnTopic::PriceScale)
+            .chain(numbers_in_columns(&[PriceFactor]))
+            .chain([Decimal::from_integer(1)]);
         let mut gross_from_price = Vec::new();
         for units in factors.filter_map(|factor| quantity?.times(factor)) {
             // Try the price both as a unit price and divided by 100, because it may be in per cent or in hundredths.
@@ -122,12 +123,12 @@ impl<'a> RowNumericValues<'a> {
             is_cash_computed,
             is_net_amount: !is_cash_computed
                 && layout
-                    .heading_by_kind
+                    .preferred_heading_by_kind
                     .get(&Amount)
                     .is_some_and(|it| it.interpretation == ValueInterpretation::NetAmount),
             has_second_currency: !is_cash_computed && currencies.any(is_other),
             price,
-            gross_amounts_from_price: gross_from_price,
+            computed_gross_amounts_with_tolerance: gross_from_price,
             stated_gross_amounts: numbers(ColumnTopic::GrossAmount)
                 .chain(numbers(ColumnTopic::RecognisedButUnused(Amount)))
                 .collect(),
@@ -148,7 +149,7 @@ impl<'a> RowNumericValues<'a> {
             || self.is_cash_computed
             || self.has_second_currency
             || self
-                .gross_amounts_from_price
+                .computed_gross_amounts_with_tolerance
                 .iter()
                 .any(|(gross, tolerance)| self.is_consistent_with_gross(*gross, *tolerance))
     }
@@ -180,7 +181,7 @@ impl<'a> RowNumericValues<'a> {
     /// Whether the cash amount includes the row's charges.
     pub(super) fn includes_charges(&self) -> bool {
         let mut gross = self
-            .gross_amounts_from_price
+            .computed_gross_amounts_with_tolerance
             .iter()
             .copied()
             .chain(self.stated_gross_amounts.iter().map(|it| (*it, Decimal::ZERO)));

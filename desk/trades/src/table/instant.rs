@@ -43,7 +43,9 @@ pub(super) fn due_status(
         Ok(Some(instant)) => Ok(due_on(conventions.day_at(instant))),
         // Ignore an invalid time if the date is more than a day from today, because no time zone offset could then
         // change whether the row is due.
-        Err(_) if (day.start_millis() - today.start_millis()).abs() > MILLIS_PER_DAY => Ok(due_on(day)),
+        Err(_) if (day.utc_start_unix_millis() - today.utc_start_unix_millis()).abs() > MILLIS_PER_DAY => {
+            Ok(due_on(day))
+        }
         Err(reason) => Err(reason),
     }
 }
@@ -64,7 +66,7 @@ pub(super) fn parse_time_to_unix_millis(text: &str, day: CalendarDay) -> Result<
         .zip(utc_offset_minutes(zone))
         .map(|(seconds, east)| seconds - 60 * east);
     seconds
-        .and_then(|seconds| u64::try_from(day.start_millis() + 1_000 * seconds).ok())
+        .and_then(|seconds| u64::try_from(day.utc_start_unix_millis() + 1_000 * seconds).ok())
         .map(Some)
         .ok_or(INVALID_TIME_MESSAGE)
 }

@@ -41,7 +41,7 @@ impl TableLayout {
     }
 
     pub(super) fn repeats_header(&self, row: &TableRow) -> bool {
-        self.heading_by_kind.values().all(|it| row.value(it.index).unwrap_or_default() == it.name)
+        self.preferred_heading_by_kind.values().all(|it| row.value(it.index).unwrap_or_default() == it.name)
     }
 
     /// Whether a row below the header begins another table, whose columns may mean something else.

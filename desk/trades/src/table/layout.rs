@@ -44,7 +44,7 @@ pub(crate) struct TableLayout {
     /// heading is empty or repeated.
     pub(super) column_mapping_keys: Vec<String>,
     /// The heading that takes precedence for each kind of column.
-    pub(super) heading_by_kind: BTreeMap<ColumnKind, ColumnHeading>,
+    pub(super) preferred_heading_by_kind: BTreeMap<ColumnKind, ColumnHeading>,
     /// All columns that are read, in order of precedence.
     pub(super) mapped_columns: Vec<ColumnHeading>,
     /// The indices into `mapped_columns` for each kind of column.
@@ -122,7 +122,8 @@ impl TableLayout {
             if layout.missing_column().is_none() {
                 return Some(layout);
             }
-            if layout.heading_by_kind.len() > best_partial_match.as_ref().map_or(1, |known| known.heading_by_kind.len())
+            if layout.preferred_heading_by_kind.len()
+                > best_partial_match.as_ref().map_or(1, |known| known.preferred_heading_by_kind.len())
             {
                 best_partial_match = Some(layout);
             }
@@ -153,7 +154,11 @@ impl TableLayout {
             header_line: row.line,
             header: row.cells,
             column_mapping_keys: keys,
-            heading_by_kind: read_columns.iter().rev().map(|heading| (heading.kind, heading.clone())).collect(),
+            preferred_heading_by_kind: read_columns
+                .iter()
+                .rev()
+                .map(|heading| (heading.kind, heading.clone()))
+                .collect(),
             mapped_columns: read_columns,
             ..Self::default()
         }
@@ -162,8 +167,9 @@ impl TableLayout {
     /// Separates the unmapped columns from the columns that are read. If a required column is missing, the kind of
     /// record is unknown, so every recognised column is treated as read.
     fn with_unmapped_columns(mut self, meanings: &BTreeMap<String, ColumnMeaning>) -> Self {
-        let is_primary =
-            |it: &ColumnHeading| self.heading_by_kind.get(&it.kind).is_some_and(|first| first.index == it.index);
+        let is_primary = |it: &ColumnHeading| {
+            self.preferred_heading_by_kind.get(&it.kind).is_some_and(|first| first.index == it.index)
+        };
         let is_complete = self.missing_column().is_none();
         let is_read = |it: &ColumnHeading| {
             !is_complete || (self.uses_column(it.kind) && (it.kind.may_repeat() || is_primary(it)))
@@ -197,7 +203,7 @@ impl TableLayout {
     }
 
     pub(super) fn has_column(&self, column: ColumnKind) -> bool {
-        self.heading_by_kind.contains_key(&column)
+        self.preferred_heading_by_kind.contains_key(&column)
     }
 
     pub(super) fn columns_of_kind(&self, column: ColumnKind) -> impl Iterator<Item = &ColumnHeading> {
@@ -223,7 +229,12 @@ impl TableLayout {
         let placeholder =
             |column: &ColumnKind| (*column, ColumnHeading::from_mapping(0, "", (*column, ValueInterpretation::Plain)));
         let extended_layout = Self {
-            heading_by_kind: self.heading_by_kind.keys().chain([&column]).map(placeholder).collect(),
+            preferred_heading_by_kind: self
+                .preferred_heading_by_kind
+                .keys()
+                .chain([&column])
+                .map(placeholder)
+                .collect(),
             ..Self::default()
         };
         extended_layout.content_kind() == self.content_kind() && extended_layout.uses_column(column)
@@ -358,7 +369,7 @@ impl TableLayout {
     }
 
     pub(super) fn cell_text<'a>(&self, row: &'a TableRow, column: ColumnKind) -> Option<&'a str> {
-        row.value(self.heading_by_kind.get(&column)?.index)
+        row.value(self.preferred_heading_by_kind.get(&column)?.index)
     }
 }
 

@@ -66,7 +66,7 @@ impl TableLayout {
     /// Returns other references that earlier Seriatim releases would have parsed from the row. Those releases used no
     /// mapping, decoded a file with mixed encodings as Windows-1252, and trimmed the cells after decoding.
     fn legacy_references(&self, row: &TableRow, reference: Option<&str>) -> Vec<String> {
-        let reference_column = self.heading_by_kind.get(&Reference).map(|heading| heading.index);
+        let reference_column = self.preferred_heading_by_kind.get(&Reference).map(|heading| heading.index);
         let cells =
             self.default_reference_column.into_iter().chain(reference_column).filter_map(|index| row.cells.get(index));
         let mut references = Vec::new();
@@ -177,7 +177,8 @@ impl<'a> RowReader<'a> {
         // Accept extra empty cells at the end as padding, unless an unquoted comma may have split a number and shifted
         // the cells.
         let may_be_split_number = |column| {
-            let next = self.layout.heading_by_kind.get(&column).and_then(|heading| cells.get(heading.index + 1));
+            let next =
+                self.layout.preferred_heading_by_kind.get(&column).and_then(|heading| cells.get(heading.index + 1));
             self.layout.delimiter == b','
                 && next.is_some_and(|next| next.starts_with(|character: char| character.is_ascii_digit()))
         };
@@ -389,7 +390,7 @@ impl<'a> RowReader<'a> {
     }
 
     pub(super) fn heading(&self, column: ColumnKind) -> Result<&'a ColumnHeading, LineFault> {
-        self.layout.heading_by_kind.get(&column).ok_or_else(|| self.missing_value_fault(column))
+        self.layout.preferred_heading_by_kind.get(&column).ok_or_else(|| self.missing_value_fault(column))
     }
 
     pub(super) fn cell_under_heading(&self, heading: &'a ColumnHeading) -> Option<LocatedValue<'a>> {
@@ -397,7 +398,7 @@ impl<'a> RowReader<'a> {
     }
 
     pub(super) fn cell(&self, column: ColumnKind) -> Option<LocatedValue<'a>> {
-        self.cell_under_heading(self.layout.heading_by_kind.get(&column)?)
+        self.cell_under_heading(self.layout.preferred_heading_by_kind.get(&column)?)
     }
 
     fn cell_text(&self, column: ColumnKind) -> Option<String> {
@@ -409,7 +410,7 @@ impl<'a> RowReader<'a> {
     }
 
     pub(super) fn missing_value_fault(&self, column: ColumnKind) -> LineFault {
-        match self.layout.heading_by_kind.get(&column) {
+        match self.layout.preferred_heading_by_kind.get(&column) {
             Some(heading) => LineFault::new(&heading.name, "is empty"),
             None => LineFault::new(column.name(), "the header has no such column"),
         }

@@ -21,7 +21,7 @@ const DO_NOT_SETTLE_HINT_WORDS: WordList = WordList(
      rev prea dfp rfp franco partial* uat sandbox",
 );
 /// Words that block settlement of a row wherever they appear in a remark.
-const BLOCKING_WORDS: WordList = WordList(
+const BLOCKING_REMARK_WORDS: WordList = WordList(
     "cancel* canc cxl* void voided deleted storn* *annul anulad* reversed reversal revoked rescinded withdrawn bust busted \
      duplicate hold onhold held suspended gesperrt suspendu sospes* отмен* *取消",
 );
@@ -135,7 +135,7 @@ pub(crate) fn is_blocking_remark(value: &str) -> bool {
             let words = normalised_words(value);
             let blocks = |(index, word): (usize, &String)| {
                 let (before, next) = (&words[..index], words.get(index + 1).map_or("", String::as_str));
-                BLOCKING_WORDS.matches(word)
+                BLOCKING_REMARK_WORDS.matches(word)
                     && !before.iter().any(|word| CONDITIONAL_WORDS.matches(word))
                     && !before.last().is_some_and(|word| matches!(word.as_str(), "not" | "no" | "nicht"))
                     && !NON_BLOCKING_SUFFIX_WORDS.matches(next)

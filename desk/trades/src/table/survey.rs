@@ -12,7 +12,7 @@ use crate::number::{is_digits, is_zero};
 use crate::workbook::{CellKind, MergedCells};
 
 /// The number of significant digits that a spreadsheet preserves.
-const SHEET_DIGITS_MAX: usize = 15;
+const SHEET_SIGNIFICANT_DIGITS_MAX: usize = 15;
 
 /// Checks each row for altered references, hidden content and the start of another table. Records at most one question
 /// for the user per kind of problem.
@@ -28,12 +28,12 @@ pub(super) struct RowChecker<'a> {
     truncated_line: Option<u64>,
     /// The first numeric reference with more than 15 digits, and its line. It is reported as rounded if all such
     /// references have only zeros after the 15th digit.
-    rounded_reference_and_line: Option<(String, u64)>,
-    has_unrounded_reference: bool,
+    possibly_rounded_reference_and_line: Option<(String, u64)>,
+    has_unrounded_long_reference: bool,
     /// The length of the longest numeric reference with a leading zero.
     zero_padded_reference_length_max: usize,
     /// The shortest numeric reference without a leading zero, and its line.
-    shortest_reference_and_line: Option<(String, u64)>,
+    shortest_unpadded_reference_and_line: Option<(String, u64)>,
     questions: Vec<AmbiguityQuestion>,
 }
 
@@ -46,10 +46,10 @@ impl<'a> RowChecker<'a> {
             follows_title_or_blank_row: false,
             are_all_rows_full_width: None,
             truncated_line: None,
-            rounded_reference_and_line: None,
-            has_unrounded_reference: false,
+            possibly_rounded_reference_and_line: None,
+            has_unrounded_long_reference: false,
             zero_padded_reference_length_max: 0,
-            shortest_reference_and_line: None,
+            shortest_unpadded_reference_and_line: None,
             questions: Vec::new(),
         }
     }
@@ -102,8 +102,11 @@ impl<'a> RowChecker<'a> {
     }
 
     pub(super) fn finish(mut self) -> Vec<AmbiguityQuestion> {
-        let rounded_reference = self.rounded_reference_and_line.take().filter(|_| !self.has_unrounded_reference);
-        if let Some(((reference, line), heading)) = rounded_reference.zip(self.layout.heading_by_kind.get(&Reference)) {
+        let rounded_reference =
+            self.possibly_rounded_reference_and_line.take().filter(|_| !self.has_unrounded_long_reference);
+        if let Some(((reference, line), heading)) =
+            rounded_reference.zip(self.layout.preferred_heading_by_kind.get(&Reference))
+        {
             self.add_reference_question(
                 line,
                 heading,
@@ -112,10 +115,10 @@ impl<'a> RowChecker<'a> {
             );
         }
         let short = self
-            .shortest_reference_and_line
+            .shortest_unpadded_reference_and_line
             .take()
             .filter(|(reference, _)| reference.len() < self.zero_padded_reference_length_max);
-        if let Some(((reference, line), heading)) = short.zip(self.layout.heading_by_kind.get(&Reference)) {
+        if let Some(((reference, line), heading)) = short.zip(self.layout.preferred_heading_by_kind.get(&Reference)) {
             self.add_reference_question(
                 line,
                 heading,
@@ -137,7 +140,7 @@ impl<'a> RowChecker<'a> {
     }
 
     fn check_reference(&mut self, row: &TableRow) {
-        let Some(heading) = self.layout.heading_by_kind.get(&Reference) else { return };
+        let Some(heading) = self.layout.preferred_heading_by_kind.get(&Reference) else { return };
         let Some(reference) = row.value(heading.index) else { return };
         if row.is_number(heading.index) {
             self.add_reference_question(
@@ -162,15 +165,16 @@ impl<'a> RowChecker<'a> {
             );
         } else if reference.strip_prefix('\'').is_some_and(is_digits) {
             self.add_reference_question(row.line, heading, reference, "has an apostrophe that a spreadsheet drops");
-        } else if is_digits(reference) && reference.len() > SHEET_DIGITS_MAX && !reference.starts_with('0') {
-            self.has_unrounded_reference |= !is_zero(&reference[SHEET_DIGITS_MAX..]);
-            self.rounded_reference_and_line.get_or_insert_with(|| (reference.to_owned(), row.line));
+        } else if is_digits(reference) && reference.len() > SHEET_SIGNIFICANT_DIGITS_MAX && !reference.starts_with('0')
+        {
+            self.has_unrounded_long_reference |= !is_zero(&reference[SHEET_SIGNIFICANT_DIGITS_MAX..]);
+            self.possibly_rounded_reference_and_line.get_or_insert_with(|| (reference.to_owned(), row.line));
         } else if is_digits(reference) && reference.starts_with('0') {
             self.zero_padded_reference_length_max = self.zero_padded_reference_length_max.max(reference.len());
         } else if is_digits(reference)
-            && self.shortest_reference_and_line.as_ref().is_none_or(|(it, _)| reference.len() < it.len())
+            && self.shortest_unpadded_reference_and_line.as_ref().is_none_or(|(it, _)| reference.len() < it.len())
         {
-            self.shortest_reference_and_line = Some((reference.to_owned(), row.line));
+            self.shortest_unpadded_reference_and_line = Some((reference.to_owned(), row.line));
         }
     }
 

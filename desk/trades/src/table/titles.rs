@@ -39,9 +39,9 @@ pub(super) struct TitleChecker<'a> {
     do_not_settle_question: Option<AmbiguityQuestion>,
     /// The first future date found in a title, with the question to ask the user about it. Index 0 assumes day-first
     /// dates, and index 1 assumes month-first dates.
-    later_date_questions: [Option<(String, AmbiguityQuestion)>; 2],
+    later_date_question_by_date_order: [Option<(String, AmbiguityQuestion)>; 2],
     settlement_period_question: Option<AmbiguityQuestion>,
-    other_party_question: Option<AmbiguityQuestion>,
+    different_owner_question: Option<AmbiguityQuestion>,
     unit_question: Option<AmbiguityQuestion>,
     /// The currency named in a title, and the question to raise if a data row has a different currency.
     currency_question: Option<(String, AmbiguityQuestion)>,
@@ -58,9 +58,9 @@ impl<'a> TitleChecker<'a> {
             explicit_mapping,
             pending_do_not_settle_question: None,
             do_not_settle_question: None,
-            later_date_questions: [None, None],
+            later_date_question_by_date_order: [None, None],
             settlement_period_question: None,
-            other_party_question: None,
+            different_owner_question: None,
             unit_question: None,
             currency_question: None,
             title_indicating_thousands: None,
@@ -91,7 +91,7 @@ impl<'a> TitleChecker<'a> {
         }
         let title = || row.values().collect::<Vec<_>>().join(" ");
         if row.line > layout.header_line
-            && self.totals.update_and_detect_mismatch(layout, row, is_data_row)
+            && self.totals.add_row_and_detect_wrong_total(layout, row, is_data_row)
             && self.wrong_total_question.is_none()
         {
             self.wrong_total_question = self.title_question(
@@ -139,7 +139,7 @@ impl<'a> TitleChecker<'a> {
             conventions.possible_days(text).iter().any(|day| *day > conventions.today)
         };
         let later_date_question = self
-            .later_date_questions
+            .later_date_question_by_date_order
             .into_iter()
             .flatten()
             .find(is_later)
@@ -149,7 +149,7 @@ impl<'a> TitleChecker<'a> {
         let title_questions = [
             self.do_not_settle_question,
             later_date_question.filter(|_| self.has_line_without_date),
-            self.other_party_question,
+            self.different_owner_question,
             self.unit_question,
             self.wrong_total_question,
         ];
@@ -254,8 +254,11 @@ impl<'a> TitleChecker<'a> {
             // Ignore a date that could be today unless the title mentions settlement, because it is probably the
             // report's print date.
             let is_today = days.contains(&Some(today)) && !is_strong_hint;
-            for (first, _) in
-                self.later_date_questions.iter_mut().zip(days).filter(|(_, day)| *day > Some(today) && !is_today)
+            for (first, _) in self
+                .later_date_question_by_date_order
+                .iter_mut()
+                .zip(days)
+                .filter(|(_, day)| *day > Some(today) && !is_today)
             {
                 first.get_or_insert_with(|| (phrase.clone(), question.clone()));
             }
@@ -264,14 +267,15 @@ impl<'a> TitleChecker<'a> {
 
     fn check_parties(&mut self, line: u64, title: &str, conventions: &FileConventions) {
         let layout = self.layout;
-        let Some((names, owner)) = layout.name_resolver.as_ref().zip(conventions.sole_candidate_party()) else {
+        let Some((names, owner)) = layout.name_resolver.as_ref().zip(conventions.sole_default_party()) else {
             return;
         };
         let is_strong_hint = OWNER_WORDS.occurs_in(title) && !COUNTERPARTY_WORDS.occurs_in(title);
         let is_named_in_rows = layout.has_buyer_and_seller() || layout.has_column(Party) || layout.has_column(Payer);
         let has_other_role =
             !OWNER_WORDS.occurs_in(title) && (COUNTERPARTY_WORDS.occurs_in(title) || AUTHOR_WORDS.occurs_in(title));
-        if self.other_party_question.is_some() || is_named_in_rows || has_other_role || layout.is_total_label(title) {
+        if self.different_owner_question.is_some() || is_named_in_rows || has_other_role || layout.is_total_label(title)
+        {
             return;
         }
         let owner_id = names.resolve_party(owner);
@@ -279,13 +283,14 @@ impl<'a> TitleChecker<'a> {
         let words = title.split(|it: char| !it.is_alphanumeric()).filter(|it| !it.is_empty()).map(str::to_owned);
         if let Some(name) = word_ngrams(title, NAME_WORDS_MAX).into_iter().chain(words).find(is_other) {
             let reason = format!("may mean that the rows belong to {}: add a party column", quoted(&name));
-            self.other_party_question = self.title_question(line, title, &reason, is_strong_hint);
+            self.different_owner_question = self.title_question(line, title, &reason, is_strong_hint);
         }
     }
 
     fn thousands_scale_question(&self, is_matched_by_header: bool) -> Option<AmbiguityQuestion> {
         let layout = self.layout;
-        let mut headings = [Amount, Quantity].into_iter().filter_map(|column| layout.heading_by_kind.get(&column));
+        let mut headings =
+            [Amount, Quantity].into_iter().filter_map(|column| layout.preferred_heading_by_kind.get(&column));
         let is_explicit = |it: &ColumnHeading| {
             self.explicit_mapping
                 .meaning_by_heading

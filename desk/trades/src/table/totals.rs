@@ -29,7 +29,7 @@ impl RunningTotals {
 
     /// Adds a data row to the running sums, or compares a totals row with them. Returns `true` if a totals row matches
     /// neither the subtotal nor the grand total.
-    pub(super) fn update_and_detect_mismatch(
+    pub(super) fn add_row_and_detect_wrong_total(
         &mut self,
         layout: &TableLayout,
         row: &TableRow,

@@ -35,7 +35,7 @@ impl RowReader<'_> {
         match currency::codes_for_local_name(unit)[..] {
             _ if matches!(unit, "p" | "pence") => Ok(Some("GBp")),
             _ if is_among(CENT_UNITS) && heading.interpretation == ValueInterpretation::Hundredths => Ok(None),
-            _ if is_among(CENT_UNITS) => Err(self.hundredths_fault(heading, value, unit)),
+            _ if is_among(CENT_UNITS) => Err(self.currency_subunit_fault(heading, value, unit)),
             _ if is_among(QUANTITY_UNITS) && symbol.is_some_and(|it| !currency::is_well_known_currency(it)) => Ok(None),
             // Return an unknown unit in a text cell as the asset name, because it may be a mistyped symbol.
             _ if !self.row.is_number(heading.index) => Ok(Some(unit)),
@@ -64,7 +64,12 @@ impl RowReader<'_> {
         )
     }
 
-    pub(super) fn hundredths_fault(&self, heading: &ColumnHeading, value: LocatedValue<'_>, unit: &str) -> LineFault {
+    pub(super) fn currency_subunit_fault(
+        &self,
+        heading: &ColumnHeading,
+        value: LocatedValue<'_>,
+        unit: &str,
+    ) -> LineFault {
         let suggestion = self.layout.format_column_mapping(heading.index, "price_in_hundredths");
         let suggestion = if heading.kind == super::columns::ColumnKind::Price {
             format!(", or answer columns={suggestion}")

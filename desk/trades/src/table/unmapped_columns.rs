@@ -33,7 +33,7 @@ pub(super) enum ColumnTopic {
     SettlementDate,
     Currency,
     /// How a price is quoted, or what it is multiplied by.
-    Scale,
+    PriceScale,
     /// Fees, taxes and accrued interest.
     Charge,
     Quantity,
@@ -45,9 +45,9 @@ pub(super) enum ColumnTopic {
     /// The account or party that the row may belong to.
     Owner,
     /// An attribute of a bond, such as its coupon or maturity.
-    BondTerm,
+    BondAttribute,
     /// The name of a party or a security.
-    Name,
+    PartyOrSecurityName,
     /// Free text.
     Remark,
     /// Information that does not affect settlement.
@@ -97,11 +97,11 @@ const TOPIC_KEYWORDS: [(ColumnTopic, WordList); 22] = [
         WordList("*status statut etat estado situacion lifecycle stato situacao toestand статус *状態 *状态"),
     ),
     (ColumnTopic::Version, WordList("*version ver rev revision")),
-    (ColumnTopic::Scale, WordList("currencyrate ccyrate")),
+    (ColumnTopic::PriceScale, WordList("currencyrate ccyrate")),
     (ColumnTopic::Amount, WordList("balancedue")),
     (ColumnTopic::Currency, WordList("*currency ccy *wahrung *waehrung devise divisa moneda")),
     (
-        ColumnTopic::Scale,
+        ColumnTopic::PriceScale,
         WordList(
             "*factor *faktor facteur multipli* mult scale scaling divisor contractsize lotsize pricetype priceunit* \
              pricebasis priceper quotation quotetype quotebasis *notierung cotation fx fxrate exchangerate *devisenkurs \
@@ -121,7 +121,7 @@ const TOPIC_KEYWORDS: [(ColumnTopic, WordList); 22] = [
         ),
     ),
     (
-        ColumnTopic::BondTerm,
+        ColumnTopic::BondAttribute,
         WordList("maturity* coupon* kupon* cupon ytm yield rendite endfalligkeit duration convexity"),
     ),
     (
@@ -157,7 +157,7 @@ const TOPIC_KEYWORDS: [(ColumnTopic, WordList); 22] = [
     ),
     (ColumnTopic::Owner, OWNER_WORDS),
     (ColumnTopic::Quantity, WordList("filled remaining outstanding unsettled")),
-    (ColumnTopic::Name, WordList("name securitydescription *bezeichnung nom nombre")),
+    (ColumnTopic::PartyOrSecurityName, WordList("name securitydescription *bezeichnung nom nombre")),
     (
         ColumnTopic::Remark,
         WordList(
@@ -194,7 +194,7 @@ impl UnmappedColumn {
             }
             (None, _) if PAY_RECEIVE_HEADINGS.matches(&normalised_key(name)) => ColumnTopic::Direction,
             (None, _) if is_transaction_type_heading(name) => ColumnTopic::TransactionType,
-            (None, Some(ColumnTopic::Owner)) if COUNTERPARTY_WORDS.occurs_in(name) => ColumnTopic::Name,
+            (None, Some(ColumnTopic::Owner)) if COUNTERPARTY_WORDS.occurs_in(name) => ColumnTopic::PartyOrSecurityName,
             (None, topic) => topic.unwrap_or(ColumnTopic::Unknown),
         };
         let has_non_settlement_dates =
@@ -206,7 +206,7 @@ impl UnmappedColumn {
     pub(super) fn mapping_suggestion_sort_key(&self, name: &str, meaning: &str) -> (bool, bool) {
         let meanings = [
             (ColumnTopic::Price, "price*"),
-            (ColumnTopic::Scale, "price*"),
+            (ColumnTopic::PriceScale, "price*"),
             (ColumnTopic::Amount, "amount*"),
             (ColumnTopic::GrossAmount, "amount*"),
             (ColumnTopic::Quantity, "quantity*"),

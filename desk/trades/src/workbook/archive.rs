@@ -15,7 +15,7 @@ use super::{MIB, corruption_error, encrypted_error, too_large_error};
 use crate::fault::UnreadableFile;
 
 /// The maximum number of bytes read to list the archive's files, which bounds the memory used by the list.
-const DIRECTORY_BYTES_MAX: u64 = 2 * MIB;
+const ZIP_DIRECTORY_BYTES_MAX: u64 = 2 * MIB;
 /// The maximum size of a single XML tag or text node, in bytes.
 const XML_EVENT_BYTES_MAX: u64 = MIB / 4;
 const DEPTH_MAX: usize = 64;
@@ -58,12 +58,12 @@ impl XmlAttributes<'_> {
 }
 
 /// A reader that fails when it exceeds the budget in `remaining_bytes`.
-struct MeteredReader<R> {
+struct ByteLimitedReader<R> {
     source: R,
     remaining_bytes: Rc<Cell<u64>>,
 }
 
-impl<R: Read> Read for MeteredReader<R> {
+impl<R: Read> Read for ByteLimitedReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let length = self.source.read(into)?;
         let remaining_bytes = self.remaining_bytes.get().checked_sub(u64::try_from(length).unwrap_or(u64::MAX));
@@ -72,22 +72,22 @@ impl<R: Read> Read for MeteredReader<R> {
     }
 }
 
-impl<R: Seek> Seek for MeteredReader<R> {
+impl<R: Seek> Seek for ByteLimitedReader<R> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         self.source.seek(to)
     }
 }
 
 pub(super) struct WorkbookArchive<R> {
-    zip: ZipArchive<MeteredReader<R>>,
+    zip: ZipArchive<ByteLimitedReader<R>>,
     unpacked_bytes: u64,
     unpacked_bytes_max: u64,
 }
 
 impl<R: Read + Seek> WorkbookArchive<R> {
     pub(super) fn open(source: R, unpacked_bytes_max: u64) -> Result<Self, UnreadableFile> {
-        let remaining_bytes = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
-        let zip = ZipArchive::new(MeteredReader { source, remaining_bytes: Rc::clone(&remaining_bytes) });
+        let remaining_bytes = Rc::new(Cell::new(ZIP_DIRECTORY_BYTES_MAX));
+        let zip = ZipArchive::new(ByteLimitedReader { source, remaining_bytes: Rc::clone(&remaining_bytes) });
         let zip = zip.map_err(|fault| match remaining_bytes.get() {
             0 => corruption_error("its list of files is missing, or longer than 2 MiB"),
             _ => corruption_error(fault),
@@ -117,7 +117,7 @@ impl<R: Read + Seek> WorkbookArchive<R> {
             return Err(too_large_error(format!("it unpacks to more than {} MiB", self.unpacked_bytes_max / MIB)));
         }
         let event_budget = Rc::new(Cell::new(0));
-        let mut reader = Reader::from_reader(BufReader::new(MeteredReader {
+        let mut reader = Reader::from_reader(BufReader::new(ByteLimitedReader {
             source: file,
             remaining_bytes: Rc::clone(&event_budget),
         }));

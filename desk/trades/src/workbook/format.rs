@@ -9,7 +9,7 @@ use crate::currency;
 
 /// The maximum length of a format code. Excel allows 255 characters, but a code translated from an ods style needs more
 /// for quoting.
-pub(super) const CODE_BYTES_MAX: usize = 1_024;
+pub(super) const FORMAT_CODE_BYTES_MAX: usize = 1_024;
 const DASHES: [char; 4] = ['-', '–', '—', '='];
 
 /// A parsed number format. It has up to four sections, and the cell's value selects the section to use.
@@ -29,7 +29,7 @@ pub(super) struct FormatSection {
     /// How many times the displayed value is divided by 1,000: once for each comma after the digits.
     pub(super) scaling_comma_count: u32,
     /// The ISO currency code implied by the locale in the format code, such as `USD` for `[$$-409]`.
-    pub(super) local_currency: Option<&'static str>,
+    pub(super) locale_currency: Option<&'static str>,
     /// The placeholders for integer digits (`None`) and the literal characters around and between them.
     literals_and_placeholders: Vec<Option<char>>,
     /// The minimum number of integer digits displayed.
@@ -68,7 +68,7 @@ impl NumberFormat {
     pub(super) fn parse(code: &str) -> Self {
         let mut rest = match code.len() {
             0 => "General",
-            1..=CODE_BYTES_MAX => code,
+            1..=FORMAT_CODE_BYTES_MAX => code,
             _ => "\"a format that is too long\"",
         };
         let mut sections = Vec::new();
@@ -270,8 +270,8 @@ impl FormatSection {
         if let Some(currency) = inner.strip_prefix('$') {
             let (sign, locale) = currency.split_once('-').unwrap_or((currency, ""));
             self.literals_and_placeholders.extend(sign.chars().map(Some));
-            self.local_currency =
-                currency::code_for_locale(locale).filter(|_| !sign.is_empty()).or(self.local_currency);
+            self.locale_currency =
+                currency::code_for_locale(locale).filter(|_| !sign.is_empty()).or(self.locale_currency);
         } else if bound.len() < inner.len() {
             let results = [('<', Ordering::Less), ('=', Ordering::Equal), ('>', Ordering::Greater)];
             let results = results.into_iter().filter(|(sign, _)| inner.contains(*sign)).map(|(_, result)| result);

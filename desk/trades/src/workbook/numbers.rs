@@ -57,7 +57,7 @@ pub(super) fn number_cell(value: f64, format: &NumberFormat, system: DateSystem,
     let kind = CellKind::Number {
         displayed_text: (!is_float_error).then(|| format_number(displayed_value)),
         identifier_text: label,
-        local_currency: currency.or(section.local_currency).map(str::to_owned),
+        locale_currency: currency.or(section.locale_currency).map(str::to_owned),
     };
     SheetCell { text: format_number(if is_float_error { displayed_value } else { stored }), kind: Some(kind) }
 }

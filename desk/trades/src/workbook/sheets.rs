@@ -57,7 +57,7 @@ pub(crate) enum CellKind {
         /// The number formatted as an identifier, such as `T-0012`. `None` if that would depend on the locale.
         identifier_text: Option<String>,
         /// The currency that a sign such as `$` stands for in the format's locale.
-        local_currency: Option<String>,
+        locale_currency: Option<String>,
     },
     /// A text cell whose format adds characters, such as a prefix, when the cell is displayed.
     FormattedText { displayed_text: String },
@@ -105,9 +105,9 @@ impl SheetCell {
             Some(CellKind::FormattedText { displayed_text: shown }) => {
                 format!("{FORMATTED_TEXT_MARKER}{text}{FORMATTED_TEXT_MARKER}{}", sanitise(shown))
             }
-            Some(CellKind::Number { displayed_text: shown, identifier_text: label, local_currency }) => {
+            Some(CellKind::Number { displayed_text: shown, identifier_text: label, locale_currency }) => {
                 let [shown, label, currency] =
-                    [shown, label, local_currency].map(|form| sanitise(form.as_deref().unwrap_or_default()));
+                    [shown, label, locale_currency].map(|form| sanitise(form.as_deref().unwrap_or_default()));
                 format!("{NUMBER_MARKER}{text}{NUMBER_MARKER}{shown}{NUMBER_MARKER}{label}{NUMBER_MARKER}{currency}")
             }
         }
@@ -129,9 +129,9 @@ pub(crate) fn strip_cell_type_markers(cell: &mut String) -> Option<CellKind> {
     }
     let mut forms =
         cell.strip_prefix(NUMBER_MARKER)?.split(NUMBER_MARKER).map(|form| (!form.is_empty()).then(|| form.to_owned()));
-    let (text, displayed_text, label, local_currency) = (forms.next()??, forms.next()?, forms.next()?, forms.next()?);
+    let (text, displayed_text, label, locale_currency) = (forms.next()??, forms.next()?, forms.next()?, forms.next()?);
     *cell = text;
-    Some(CellKind::Number { displayed_text, identifier_text: label, local_currency })
+    Some(CellKind::Number { displayed_text, identifier_text: label, locale_currency })
 }
 
 /// Writes a workbook's sheets in the intermediate CSV format. Sheets, rows and cells must be supplied in order, and
@@ -142,10 +142,10 @@ pub(super) struct SheetWriter<'a> {
     written_bytes: u64,
     bytes_max: u64,
     /// The number of rows written for the current sheet.
-    row_count: u64,
+    written_row_count: u64,
     pending_row: String,
     /// The number of columns in the row that is being built.
-    column_count: u64,
+    pending_row_column_count: u64,
 }
 
 impl<'a> SheetWriter<'a> {
@@ -155,9 +155,9 @@ impl<'a> SheetWriter<'a> {
             sheets: Vec::new(),
             written_bytes: 0,
             bytes_max,
-            row_count: 0,
+            written_row_count: 0,
             pending_row: String::new(),
-            column_count: 0,
+            pending_row_column_count: 0,
         }
     }
 
@@ -170,7 +170,7 @@ impl<'a> SheetWriter<'a> {
             byte_range: self.written_bytes..self.written_bytes,
             merged_ranges: Vec::new(),
         });
-        self.row_count = 0;
+        self.written_row_count = 0;
         Ok(())
     }
 
@@ -181,11 +181,11 @@ impl<'a> SheetWriter<'a> {
         if column >= COLUMNS_MAX {
             return Err(too_large_error(format!("{} has a value beyond column {COLUMNS_MAX}", self.sheet_name())));
         }
-        if column < self.column_count {
+        if column < self.pending_row_column_count {
             return Err(corruption_error("its cells are out of order"));
         }
-        self.pending_row.extend((self.column_count.max(1)..=column).map(|_| ','));
-        self.column_count = column + 1;
+        self.pending_row.extend((self.pending_row_column_count.max(1)..=column).map(|_| ','));
+        self.pending_row_column_count = column + 1;
         self.pending_row.push('"');
         self.pending_row.push_str(&cell.encode_with_type_markers().replace('"', "\"\""));
         self.pending_row.push('"');
@@ -208,14 +208,16 @@ impl<'a> SheetWriter<'a> {
 
     /// Writes the pending row, repeated for every row index in `rows`. Does nothing if the pending row has no cells.
     pub(super) fn write_pending_row(&mut self, rows: Range<u64>, is_hidden: bool) -> Result<(), UnreadableFile> {
-        if std::mem::take(&mut self.column_count) == 0 {
+        if std::mem::take(&mut self.pending_row_column_count) == 0 {
             return Ok(());
         }
         if rows.end > ROWS_MAX {
             return Err(too_large_error(format!("{} has a value beyond row {ROWS_MAX}", self.sheet_name())));
         }
-        let gap =
-            rows.start.checked_sub(self.row_count).ok_or_else(|| corruption_error("its rows are out of order"))?;
+        let gap = rows
+            .start
+            .checked_sub(self.written_row_count)
+            .ok_or_else(|| corruption_error("its rows are out of order"))?;
         let mut row = std::mem::take(&mut self.pending_row) + "\n";
         if is_hidden {
             row.insert(usize::from(row.starts_with('"')), HIDDEN_ROW_MARKER);
@@ -225,7 +227,7 @@ impl<'a> SheetWriter<'a> {
             return Err(too_large_error(format!("its cells unpack to more than {} MiB", self.bytes_max / MIB)));
         }
         (0..gap).try_for_each(|_| self.output.write_all(b"\n"))?;
-        self.row_count = rows.end;
+        self.written_row_count = rows.end;
         rows.into_iter().try_for_each(|_| self.output.write_all(row.as_bytes()))?;
         self.sheets.last_mut().ok_or_else(|| corruption_error("a row is outside of any sheet"))?.byte_range.end =
             self.written_bytes;

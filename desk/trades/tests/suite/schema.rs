@@ -192,8 +192,8 @@ fn published_schema_types(version: &str) -> SchemaTypes {
 #[ignore = "needs iso20022-schemas, xmllint"]
 fn responses_are_valid_against_the_published_schema() {
     use TradeDifference::{
-        BothQuantities, Counterparty, Date, DeliveredAsset, DeliveredQuantity, Direction, PaymentType, ReceivedAsset,
-        ReceivedQuantity,
+        BothQuantities, Counterparty, DeliveredAsset, DeliveredQuantity, Direction, PaymentType, ReceivedAsset,
+        ReceivedQuantity, SettlementDate,
     };
     let differences = [
         Counterparty,
@@ -204,7 +204,7 @@ fn responses_are_valid_against_the_published_schema() {
         BothQuantities,
         DeliveredQuantity,
         ReceivedQuantity,
-        Date,
+        SettlementDate,
     ];
     let reasons = [
         UnsettledReason::FutureDate,
@@ -216,7 +216,7 @@ fn responses_are_valid_against_the_published_schema() {
     let reasons = reasons
         .into_iter()
         .chain([UnsettledReason::CounterpartyInsufficientFunds, UnsettledReason::ReferenceMismatch])
-        .chain(differences.map(UnsettledReason::Mismatch));
+        .chain(differences.map(UnsettledReason::TermsMismatch));
     let reasons: Vec<Option<UnsettledReason>> = reasons.map(Some).chain([None]).collect();
     let detail = "<a & \u{1}> ".repeat(50);
     let mut outcomes = vec![

@@ -118,7 +118,7 @@ async fn replay_in_order(
         nonce = nonce.wrapping_add(1);
         Context { nonce, ..template }
     })?;
-    let meter = Arc::new(Meter::with_parent(overall_meter));
+    let meter = Arc::new(Meter::with_aggregate_meter(overall_meter));
     let display_task = tokio::spawn(view::draw_cluster_view(nodes.clone(), Arc::clone(&meter), None));
     let replayed: BlockReplayResult = replay(&connections, &plan, order, &meter).await;
     display_task.abort();

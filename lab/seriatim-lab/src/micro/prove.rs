@@ -169,7 +169,7 @@ impl ThreadCpuTime {
 }
 
 fn resident_memory_mib() -> f64 {
-    bench::processes::cpu_and_memory_usage(std::process::id())
+    bench::processes::cpu_seconds_and_resident_bytes(std::process::id())
         .map_or(0.0, |(_, bytes)| u64_to_f64(bytes) / 1024.0 / 1024.0)
 }
 

@@ -13,7 +13,7 @@ use seams::sync::Mutex;
 use state::{BatchRecord, BatchUpdate, StateFault};
 use tokio::sync::OnceCell;
 
-use super::index::{BatchIndex, PartyIndex, parties_of_refund};
+use super::index::{BatchPartyIndexes, PartyIndex, parties_of_refund};
 use crate::api::visible::transaction_audience;
 use crate::api::{Api, faults};
 
@@ -34,7 +34,7 @@ const EVENT_BYTES_ESTIMATE: usize = 640;
 #[derive(Debug)]
 pub(super) struct DecodedBatch {
     pub(super) update: BatchUpdate,
-    pub(super) party_indexes: BatchIndex,
+    pub(super) party_indexes: BatchPartyIndexes,
     pub(super) record: Arc<BatchRecord>,
     /// Whether the ledger was private when the batch was decoded.
     pub(super) is_private: bool,
@@ -163,7 +163,7 @@ impl Api {
             let mut update = state.output_changes_from_batch_record(&record)?;
             let consumed_ids: BTreeSet<OutputId> = update.consumed.iter().map(|(output, _)| output.id).collect();
             update.created.retain(|output| !consumed_ids.contains(&output.id));
-            let (index, is_private) = (BatchIndex::new(&update), state.is_private());
+            let (index, is_private) = (BatchPartyIndexes::new(&update), state.is_private());
             Ok(Some(Arc::new(DecodedBatch {
                 base_memory_bytes: estimate_base_memory_bytes(&record, &update),
                 update,

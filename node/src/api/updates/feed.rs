@@ -95,7 +95,10 @@ impl BatchFeed {
 
 impl AuthorisedFilter {
     fn topics(&self) -> impl Iterator<Item = Topic> {
-        self.filter.party_index_keys().map(Topic::Party).chain(self.sends_every_batch.then_some(Topic::EveryBatch))
+        self.filter
+            .party_index_keys()
+            .map(Topic::Party)
+            .chain(self.sends_unmatched_batches.then_some(Topic::EveryBatch))
     }
 }
 

@@ -58,14 +58,14 @@ impl UpdateFilter {
 
 /// Party indexes over the created outputs, consumed outputs, proposals and events of a [`BatchUpdate`].
 #[derive(Debug)]
-pub(super) struct BatchIndex {
+pub(super) struct BatchPartyIndexes {
     pub(super) created_outputs: PartyIndex,
     pub(super) consumed_outputs: PartyIndex,
     pub(super) proposals: PartyIndex,
     pub(super) events: PartyIndex,
 }
 
-impl BatchIndex {
+impl BatchPartyIndexes {
     pub(super) fn new(update: &BatchUpdate) -> Self {
         let consumed_output_parties = update.consumed.iter().map(|(output, _)| {
             update.revealed.get(&output.id).into_iter().flatten().copied().chain([output.contract.holder()]).map(Some)

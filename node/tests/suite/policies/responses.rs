@@ -79,7 +79,10 @@ async fn a_bundle_that_was_certified_before_a_rotation_fails_after_it() {
     let payload = LogPayload::Bundle(CertifiedBundle { bundle, certificates: certified.certificates });
     let entry = LogEntry { log_time: replica.state().head().log_time, payload }.encode();
     replica.sequencer().propose(entry.into(), tokio::time::Instant::now() + Duration::from_secs(60)).await.unwrap();
-    assert_eq!(bodies.map(|body| replica.state().transaction(&body.id()).unwrap().is_some()), [false, true]);
+    assert_eq!(
+        bodies.map(|body| replica.state().transaction_batch_and_index(&body.id()).unwrap().is_some()),
+        [false, true]
+    );
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ use crate::attester::continuity::{self, BatchConfirmation};
 const BACKFILL_BACKOFF_RANGE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(900));
 /// The timeout for listing the archive's contents. Without it, the archive's own retries would block attestations for
 /// many minutes.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+const ARCHIVE_LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state of a prover's attempts to resume after the nodes have pruned batches that it needs.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ pub(super) struct PruningRecovery {
     /// The batch numbers of checkpoints that failed to load when the replay was last restored.
     pub(super) unusable_checkpoints: BatchSet,
     /// Whether pruned batches are to be read from the archive.
-    uses_archive: bool,
+    should_read_archive: bool,
     /// Whether the replay has processed batches from the archive since it was last restored.
     pub(super) has_read_archive: bool,
     /// The error messages from the checkpoint sources and the archive in the last attempt.
@@ -96,7 +96,8 @@ impl LedgerFollower {
     /// Finds a checkpoint at or before `batch` from which a replay can continue, and returns the checkpoint's batch
     /// number.
     pub(super) async fn find_start_checkpoint(&mut self, batch: u64) -> Result<Option<u64>, SessionEnd> {
-        let earliest = self.recovery.coverage.earliest_batch_with_evidence.max(self.verdict_index.earliest_batch);
+        let earliest =
+            self.recovery.coverage.earliest_batch_with_evidence.max(self.verdict_index.earliest_retained_batch);
         let mut local_checkpoint = self.newest_checkpoint_batch(batch)?;
         while local_checkpoint > 0 && self.recovery.unusable_checkpoints.contains(local_checkpoint) {
             local_checkpoint = self.newest_checkpoint_batch(local_checkpoint - 1)?;
@@ -107,8 +108,8 @@ impl LedgerFollower {
         self.recovery.failure_messages.clear();
         let pruned_batches = local_checkpoint + 1..=batch.saturating_add(1).min(earliest - 1);
         for from_archive in [self.recovery.prefers_archive, !self.recovery.prefers_archive] {
-            self.recovery.uses_archive = from_archive && self.is_archived(pruned_batches.clone()).await;
-            if self.recovery.uses_archive {
+            self.recovery.should_read_archive = from_archive && self.is_archived(pruned_batches.clone()).await;
+            if self.recovery.should_read_archive {
                 return Ok(Some(local_checkpoint));
             }
             if !from_archive && let Some(fetched) = self.fetch_checkpoint(earliest - 1..=batch).await {
@@ -120,13 +121,14 @@ impl LedgerFollower {
 
     /// Lists the batches of this ledger that are stored in the archive.
     async fn archived_batches(&self, archive: &dyn LogArchive) -> Result<BatchSet, String> {
-        let listing = timeout(LISTING_TIMEOUT, archive.contents()).await;
-        let listing = listing.map_err(|_elapsed| format!("its storage did not respond within {LISTING_TIMEOUT:?}"))?;
+        let listing = timeout(ARCHIVE_LISTING_TIMEOUT, archive.contents()).await;
+        let listing =
+            listing.map_err(|_elapsed| format!("its storage did not respond within {ARCHIVE_LISTING_TIMEOUT:?}"))?;
         Ok(listing.map_err(|problem| problem.message)?.restrict_to_cluster_history(&self.recovery.coverage).batches)
     }
 
     async fn is_archived(&mut self, batches: RangeInclusive<u64>) -> bool {
-        let Some(archive) = &self.dependencies.archive else { return false };
+        let Some(archive) = &self.dependencies.log_archive else { return false };
         let failure = match self.archived_batches(&**archive).await.map(|it| BatchSet::from(batches).difference(&it)) {
             Ok(missing) if missing.is_empty() => return true,
             Ok(missing) => format!("The archive does not have {missing}"),
@@ -231,11 +233,11 @@ impl LedgerFollower {
     /// Streams the archived batches starting at `first`, if the prover has chosen to use the archive and the archive
     /// has that batch.
     pub(super) async fn archived_evidence(&mut self, first: u64) -> Result<Option<ArchivedEvidence>, SessionEnd> {
-        let Some(archive) = self.dependencies.archive.clone().filter(|_| self.recovery.uses_archive) else {
+        let Some(archive) = self.dependencies.log_archive.clone().filter(|_| self.recovery.should_read_archive) else {
             return Ok(None);
         };
-        // Reset `uses_archive`, so that the prover chooses between the archive and a checkpoint again after a failure.
-        (self.recovery.uses_archive, self.recovery.has_read_archive) = (false, true);
+        // Reset `should_read_archive`, so that the prover chooses between the archive and a checkpoint again after a failure.
+        (self.recovery.should_read_archive, self.recovery.has_read_archive) = (false, true);
         let end = self.archived_batches(&*archive).await.map_err(|reason| archive_error(&reason))?.first_missing(first);
         Ok((first < end).then(|| (archived_records(archive, first), end - 1)))
     }
@@ -263,7 +265,7 @@ pub(super) fn archive_error(reason: &str) -> SessionEnd {
 
 /// Verifies with a Merkle consistency proof that the ledger's log extends `frontier`. The prover must check this
 /// itself, because nodes cannot compare an attestation with a pruned batch.
-pub(super) async fn require_log_extends(client: &Client, frontier: &Frontier) -> Result<(), Problem> {
+pub(super) async fn verify_log_extends_frontier(client: &Client, frontier: &Frontier) -> Result<(), Problem> {
     let head = client.position(Consistency::Linearizable).await?;
     let proof = client.consistency(frontier.next, head.size).await?;
     verify_consistency(frontier.next.get(), &frontier.log_root, head.size.get(), &head.log_root, &proof.hashes).map_err(

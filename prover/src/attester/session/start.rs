@@ -111,7 +111,7 @@ impl LedgerFollower {
             // If the attestation that reported the failure has been pruned, take the batch number from the alarm in the
             // prover's status, which the ledger retains.
             if let Some((batch, _)) =
-                own_status.alarm.as_ref().filter(|(batch, _)| *batch < self.verdict_index.earliest_batch)
+                own_status.alarm.as_ref().filter(|(batch, _)| *batch < self.verdict_index.earliest_retained_batch)
             {
                 let kind = if own_status.inconclusive > 0 { &mut inconclusive } else { &mut refuted };
                 kind.get_or_insert(*batch);
@@ -144,7 +144,7 @@ impl LedgerFollower {
         // Also treat a batch as unproved if the ledger has raised an alarm about the previous key's attestation of it,
         // because that key may have proved a different history.
         match predecessor_status.and_then(|it| it.alarm.as_ref()) {
-            Some((batch, _)) if *batch >= self.verdict_index.earliest_batch => gaps.push(*batch),
+            Some((batch, _)) if *batch >= self.verdict_index.earliest_retained_batch => gaps.push(*batch),
             Some((batch, _)) => tracing::error!(batch, "the batch that the previous key did not prove has been pruned"),
             None => {}
         }
@@ -181,7 +181,7 @@ impl LedgerFollower {
     /// that skips no unproved batch.
     async fn resume_point_for_new_key(&mut self, status: &ProofStatus) -> Result<AttestationResumePoint, SessionEnd> {
         let newest = self.newest_checkpoint_batch(u64::MAX)?;
-        if self.first_session_start_batch.is_some() || newest == 0 || status.attestations == 0 {
+        if self.initial_resume_after_batch.is_some() || newest == 0 || status.attestations == 0 {
             return Ok(AttestationResumePoint::INITIAL);
         }
         self.verdict_index.update(&self.cluster_client).await?;
@@ -197,7 +197,7 @@ impl LedgerFollower {
         for gap in gaps.into_iter().take_while(|gap| *gap <= newest) {
             let before = gap.saturating_sub(1);
             if let Some(start) = self.find_start_checkpoint(before).await? {
-                if start + 1 < self.verdict_index.earliest_batch {
+                if start + 1 < self.verdict_index.earliest_retained_batch {
                     // Replay the archived batches before the proof gap without attesting them.
                     self.recovery.skip_through_batch = Some(before);
                 }
@@ -212,7 +212,7 @@ impl LedgerFollower {
     /// Returns whether a replay can reach `batch`. That requires the ledger to retain every batch after the preceding
     /// checkpoint.
     fn can_replay_to(&self, batch: u64) -> Result<bool, SessionEnd> {
-        Ok(self.newest_checkpoint_batch(batch)?.saturating_add(1) >= self.verdict_index.earliest_batch)
+        Ok(self.newest_checkpoint_batch(batch)?.saturating_add(1) >= self.verdict_index.earliest_retained_batch)
     }
 
     pub(super) fn newest_checkpoint_batch(&self, batch: u64) -> Result<u64, SessionEnd> {
@@ -225,7 +225,7 @@ impl LedgerFollower {
             "batch {gap} is unproved, but the ledger retains only the batches from {}, and this prover has no checkpoint \
              from which to reach it. Get one from an earlier audit or another prover (GET /v1/replay-copy?before={gap}), \
              and restart with --replay-copy FILE, or else with --archive",
-            self.verdict_index.earliest_batch
+            self.verdict_index.earliest_retained_batch
         )
     }
 }

@@ -131,7 +131,7 @@ impl ProvedLedger {
             self.ledger.commitments.advance(&BatchEffects::default(), self.now, self.replay.frontier().epoch + 1);
         self.policies.apply_batch(self.now, &[]);
         if let ConfigurationChange::RaiseProtocol(protocol) = change {
-            (self.ledger.protocol, self.policies.clock.elapsed_ms) = (protocol, 0);
+            (self.ledger.protocol, self.policies.recovery_clock.elapsed_ms) = (protocol, 0);
         }
         self.prove(&BatchRecord::of_configuration(*self.ledger.commitments.head(), change));
     }
@@ -162,7 +162,7 @@ impl ProvedLedger {
         let report = with_prover(|prover| prover.check_batch(&Vec::from_iter(&chunks), &mut self.replay));
         assert_eq!((report.verdict, report.statistics.solver_unknown), (Verdict::Proved, 0));
         if let Some(policies) = self.replay.policies() {
-            assert_eq!(policies.clock_ms(), self.policies.clock.elapsed_ms);
+            assert_eq!(policies.clock_ms(), self.policies.recovery_clock.elapsed_ms);
             assert!(
                 policies.states().eq(self
                     .policies

@@ -106,7 +106,8 @@ fn random_histories_with_policies_are_proved() {
                 let party = party(writer.draw(0_usize..5));
                 let (change, current) =
                     (writer.policy_change(&expected, party), expected.states_by_party.get(&party).cloned());
-                if let Ok(state) = PolicyState::after(current.as_deref(), &change, Sequence::default(), expected.clock)
+                if let Ok(state) =
+                    PolicyState::after(current.as_deref(), &change, Sequence::default(), expected.recovery_clock)
                 {
                     expected.states_by_party.insert(party, state.into());
                 }

@@ -313,5 +313,5 @@ fn policy_reads_conflict_with_a_policy_change_but_not_with_each_other() {
         edges,
         [(0, 1, WriteAfterRead), (1, 2, ReadAfterWrite), (1, 3, WriteAfterWrite), (2, 3, WriteAfterRead)]
     );
-    assert_eq!((graph.critical_path, graph.component_count), (vec![0, 1, 2, 3], 3));
+    assert_eq!((graph.critical_path, graph.connected_component_count), (vec![0, 1, 2, 3], 3));
 }

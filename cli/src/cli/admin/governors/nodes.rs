@@ -17,14 +17,14 @@ use super::refusal_error;
 use crate::cli::endpoints::{Endpoints, LedgerConnection, request_node};
 
 /// How long a newly started node may take to respond.
-const START_TIMEOUT: Duration = Duration::from_secs(10);
+const NODE_START_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout for fetching a node's cluster information. It is short, because a node that is being replaced may be
 /// unresponsive.
-const INFO_TIMEOUT: Duration = Duration::from_secs(2);
+const CLUSTER_INFO_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a node to reach its `--validators`. This exceeds the node's pause between two connection
 /// attempts.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(35);
+const VALIDATOR_PROBE_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// A ledger's current governance status and membership, with the client that read them.
 pub(super) struct GovernanceAndMembership {
@@ -53,7 +53,7 @@ fn cluster_access(endpoints: &Endpoints) -> Result<Access, Problem> {
 
 async fn fetch_cluster_info(access: &Access, address: &str) -> Result<wire::ClusterInfo, Problem> {
     let send = |mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await };
-    let response = timeout_excluding_lookup(address, INFO_TIMEOUT, request_node(access, address, send)).await;
+    let response = timeout_excluding_lookup(address, CLUSTER_INFO_TIMEOUT, request_node(access, address, send)).await;
     response.unwrap_or_else(|_elapsed| Err(Problem::new(ProblemKind::Timeout, format!("{address} did not respond"))))
 }
 
@@ -78,7 +78,7 @@ pub(super) async fn fetch_node_key(
     };
     // Also try the endpoints, because a member's advertised address may be reachable only from other nodes.
     let fallback_addresses = endpoints.addresses.iter().map(String::as_str).filter(|_| address.is_none());
-    let (deadline, mut is_first) = (Instant::now() + START_TIMEOUT, true);
+    let (deadline, mut is_first) = (Instant::now() + NODE_START_TIMEOUT, true);
     let (address, info) = 'found: loop {
         for other in fallback_addresses.clone() {
             if let Some(info) = fetch_cluster_info(access, other).await.ok().filter(|info| info.node == node) {
@@ -207,11 +207,11 @@ pub(super) async fn check_validator_availability(
     {
         return Ok(());
     }
-    let (deadline, mut is_first) = (Instant::now() + PROBE_TIMEOUT, true);
+    let (deadline, mut is_first) = (Instant::now() + VALIDATOR_PROBE_TIMEOUT, true);
     loop {
         let infos = fetch_member_infos(endpoints, cluster).await?;
         let Some((info, available)) =
-            infos.values().find_map(|info| Some((info, insufficient_certificate_count_after(info, change)?)))
+            infos.values().find_map(|info| Some((info, certificate_count_if_shortfall_grows(info, change)?)))
         else {
             if infos.is_empty() {
                 return Err(refusal_error(
@@ -246,7 +246,7 @@ pub(super) async fn check_validator_availability(
 
 /// Returns how many validator certificates the node could obtain after `change`, but only if the change leaves the node
 /// further below the required number. Otherwise returns `None`.
-fn insufficient_certificate_count_after(info: &wire::ClusterInfo, change: &GovernedChange) -> Option<usize> {
+fn certificate_count_if_shortfall_grows(info: &wire::ClusterInfo, change: &GovernedChange) -> Option<usize> {
     let node_key = change.after.voters.get(&info.node)?;
     let count_available =
         |validators: &Quorum| count_available_validators(Some(node_key), known_validators(info), validators);

@@ -18,7 +18,7 @@ const FIX_BACKUP_REMEDY: &str = "follow the remedy under `backup`";
 
 /// Selects the most relevant of the backup reports that the nodes hold. Reports are ranked by whether the backup
 /// process is running, then by whether its repository is the archive, and then by how recent the backup is.
-pub(super) fn backup_report(state: &ClusterState) -> Option<&wire::BackupReport> {
+pub(super) fn most_relevant_backup_report(state: &ClusterState) -> Option<&wire::BackupReport> {
     state.statuses().filter_map(|status| status.backup.as_ref()).max_by_key(|report| {
         let is_archive = report.repository.as_ref().is_some_and(|repository| repository.is_archive);
         (is_running(report), is_archive, report.complete_until_ms, std::cmp::Reverse(report.age_ms))
@@ -34,19 +34,19 @@ fn is_running(report: &wire::BackupReport) -> bool {
 }
 
 /// Returns the repository's current contents, and a label for the source of that information.
-fn repository_contents<'a>(inputs: &CheckInputs<'a>) -> Option<(&'a wire::RepositoryReport, &'static str)> {
+fn repository_report_and_source<'a>(inputs: &CheckInputs<'a>) -> Option<(&'a wire::RepositoryReport, &'static str)> {
     match inputs.repository_inspection {
         RepositoryInspection::Readable(contents) => Some((contents, "read from the repository")),
         RepositoryInspection::Unusable(_) => None,
         RepositoryInspection::Inaccessible => {
-            let report = backup_report(inputs.cluster_state).filter(|report| is_recent(report))?;
+            let report = most_relevant_backup_report(inputs.cluster_state).filter(|report| is_recent(report))?;
             Some((report.repository.as_ref()?, "reported by the backup process"))
         }
     }
 }
 
 pub(super) fn check_backup(inputs: &CheckInputs<'_>) -> CheckResult {
-    let report = backup_report(inputs.cluster_state);
+    let report = most_relevant_backup_report(inputs.cluster_state);
     let mut outcome = CheckResult::new(match report.filter(|report| report.complete_until_ms > 0) {
         Some(report) => {
             let time = UNIX_EPOCH + Duration::from_millis(report.complete_until_ms);
@@ -73,7 +73,7 @@ pub(super) fn check_backup(inputs: &CheckInputs<'_>) -> CheckResult {
             }
         }
     }
-    if let Some((contents, _)) = repository_contents(inputs) {
+    if let Some((contents, _)) = repository_report_and_source(inputs) {
         check_backup_restorable(contents, report.map_or(0, |report| report.batch), &mut outcome);
     } else if let RepositoryInspection::Unusable(reason) = inputs.repository_inspection {
         outcome.add_finding(reason, "deploy the directory's current settings, and read the backup process's log");
@@ -110,10 +110,10 @@ fn check_backup_restorable(contents: &wire::RepositoryReport, stored_batch: u64,
 
 pub(super) fn check_archive(inputs: &CheckInputs<'_>) -> CheckResult {
     let state = inputs.cluster_state;
-    if state.retains_everything() {
+    if state.retains_all_history() {
         return CheckResult::new("the nodes retain every batch");
     }
-    let Some((contents, source)) = repository_contents(inputs) else {
+    let Some((contents, source)) = repository_report_and_source(inputs) else {
         let mut outcome = CheckResult::new("no archive is known");
         outcome.add_finding("without a repository, pruned batches cannot be audited", FIX_BACKUP_REMEDY);
         return outcome;
@@ -151,7 +151,7 @@ pub(super) fn check_offline_key(inputs: &CheckInputs<'_>) -> CheckResult {
     const PROVIDE_KEY_REMEDY: &str = "pass --offline with the location of offline/ or of the key file. To leave the key in storage during \
         a routine check, pass `--accept offline-key`";
     let mut outcome = CheckResult::new("the offline key was not checked");
-    let Some((contents, _)) = repository_contents(inputs) else {
+    let Some((contents, _)) = repository_report_and_source(inputs) else {
         outcome.add_finding("no repository is known that the key could open", FIX_BACKUP_REMEDY);
         return outcome;
     };

@@ -77,7 +77,7 @@ pub(super) fn check_attestation(state: &ClusterState) -> CheckResult {
 pub(super) fn check_prover_recovery_sources(state: &ClusterState) -> CheckResult {
     const RECOVERY_SOURCES_REMEDY: &str =
         "check the prover's --peers and --archive settings (docs/runbooks/archive.md#let-provers-recover)";
-    if state.retains_everything() {
+    if state.retains_all_history() {
         return CheckResult::new("a prover can replay every batch from the nodes");
     }
     let running_provers: Vec<_> =

@@ -18,7 +18,11 @@ use crate::cli::naming::NameFormatter;
 impl WalletSession {
     /// Adds the party's unexpired allocations to `report`, and withdraws them if the user requests it. Fails if any
     /// withdrawal fails.
-    pub(super) async fn review_allocations(&self, mut should_withdraw: bool, report: &mut Value) -> anyhow::Result<()> {
+    pub(super) async fn report_or_withdraw_allocations(
+        &self,
+        mut should_withdraw: bool,
+        report: &mut Value,
+    ) -> anyhow::Result<()> {
         const LIST_PROPOSALS_ADVICE: &str =
             "open proposals can still settle: list them with `seriatim wallet proposals`";
         ensure!(!self.client.is_known_private() || self.keys.require_read_key().is_ok(), LIST_PROPOSALS_ADVICE);

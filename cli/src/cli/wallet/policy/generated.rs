@@ -33,7 +33,7 @@ impl WalletSession {
             format!("{}{suffix}", self.policy_version() + 1),
             usize::try_from(self.keys.policy_status.revision())?,
         );
-        self.keys.save(&[], None).await?;
+        self.keys.save_to_party_file(&[], None).await?;
         self.keys
             .update_party_file(|file| {
                 let unfinished = file

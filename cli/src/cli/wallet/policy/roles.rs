@@ -14,7 +14,7 @@ use super::arguments::RoleOptions;
 use super::show::duration_text;
 
 /// Recovery delays below this value cause a warning, because they can elapse unnoticed overnight.
-const SHORT_RECOVERY_DELAY_MS: u64 = 24 * 3_600_000;
+const RECOVERY_DELAY_WARNING_THRESHOLD_MS: u64 = 24 * 3_600_000;
 
 impl RoleOptions {
     /// Applies these options to `policy`. Returns the new policy and any private keys that the options refer to.
@@ -130,7 +130,7 @@ pub(in crate::cli::wallet) fn policy_change_warnings(old: &Policy, change: &Poli
         Some(recovery) => {
             let delay = duration_text(Duration::from_millis(recovery.delay_ms));
             add(
-                recovery.delay_ms < SHORT_RECOVERY_DELAY_MS,
+                recovery.delay_ms < RECOVERY_DELAY_WARNING_THRESHOLD_MS,
                 &format!("the recovery delay is only {delay}, which leaves little time to veto: see --recovery-delay"),
             );
             add(

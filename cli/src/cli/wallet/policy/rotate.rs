@@ -74,7 +74,7 @@ impl WalletSession {
             {
                 resolve_key(text, &mut added_keys).await?
             }
-            (Some(path), _) => add(self.create_named_key(path).await?),
+            (Some(path), _) => add(self.create_key_at_path(path).await?),
         };
         ensure!(!retired.contains(&new), "{new} is a retired key of this party: choose another --new-key");
         let summary = ChangeSummary {
@@ -86,7 +86,7 @@ impl WalletSession {
             let is_repeated = is_replaced || (new == old && version > 0 && old_key.is_none());
             ensure!(is_repeated, "{new} already signs for this party: choose another --new-key");
             added_keys.retain(|key| policy.may_read(&key.public_key()));
-            self.keys.save(&added_keys, None).await?;
+            self.keys.save_to_party_file(&added_keys, None).await?;
             self.keys.available_keys.extend(added_keys);
             eprintln!("an earlier command made this rotation, so no further key was replaced");
             return self.finish_change(ChangeSummary { was_already_committed: true, ..summary }).await;
@@ -97,7 +97,7 @@ impl WalletSession {
 
     /// Generates a key at `path`. In a terminal, asks for confirmation first, because the path may be a mistyped name
     /// of an existing key.
-    async fn create_named_key(&self, path: &str) -> anyhow::Result<AvailableKey> {
+    async fn create_key_at_path(&self, path: &str) -> anyhow::Result<AvailableKey> {
         eprintln!("warning: {path} does not exist, so a new key is generated there");
         if self.may_prompt {
             ensure!(spawn_blocking(|| confirm("a new key")).await??, "nothing was changed: correct --new-key");
@@ -114,7 +114,7 @@ impl WalletSession {
         keys.retain(|key| self.keys.is_in_party_file(key));
         // Choose a default key only if all keys could be opened, or if it is the policy's only spend key. Otherwise,
         // the user may have meant a key that could not be opened.
-        let is_unambiguous = self.keys.unavailable_reasons.is_empty()
+        let is_unambiguous = self.keys.unavailable_key_reasons.is_empty()
             || keys.iter().any(|key| policy.spend.keys == [key.public_key()].into());
         match keys.as_slice() {
             [only] if is_unambiguous => Ok(only.public_key()),

@@ -25,7 +25,7 @@ use crate::cli::text::CommandOutput;
 impl SigningRequest {
     /// Formats the signing request for review: its effects, its signatures, and the command to run next.
     pub(in crate::cli::wallet) fn describe(&self, review: &ReviewContext, path: &Path) -> CommandOutput {
-        let formatter = EffectFormatter(
+        let formatter = TransactionFormatter(
             NameFormatter::with_address_book(&review.address_book)
                 .with_descriptions(self.asset_descriptions.iter().map(|it| it.first.description.clone())),
         );
@@ -91,7 +91,7 @@ impl SigningRequest {
             "warnings": warnings,
             "signed_by": self.signers().map(ToString::to_string).collect::<Vec<_>>(),
             "still_to_sign": missing.collect::<Vec<_>>(),
-            "next": self.next_command(path),
+            "next": self.suggested_next_command(path),
         });
         CommandOutput { text: lines.join("\n"), json }
     }
@@ -108,12 +108,12 @@ impl SigningRequest {
         let next = if is_void {
             "have it prepared again, unless it has committed".to_owned()
         } else {
-            self.next_command(path)
+            self.suggested_next_command(path)
         };
         format!("{}Next: {next}", signed.chain(missing).collect::<String>())
     }
 
-    fn next_command(&self, path: &Path) -> String {
+    fn suggested_next_command(&self, path: &Path) -> String {
         let output =
             if matches!(self.operation, RequestedOperation::CountersignOffer(..)) { " -o ACCEPTANCE" } else { "" };
         match self.missing_signatures().is_empty() {
@@ -139,9 +139,9 @@ fn earliest_expiry(body: &Body) -> LogTime {
     })
 }
 
-struct EffectFormatter(NameFormatter);
+struct TransactionFormatter(NameFormatter);
 
-impl EffectFormatter {
+impl TransactionFormatter {
     /// Describes every effect of a transaction, including effects that no wallet command prepares.
     fn describe_transaction(&self, body: &Body) -> Vec<String> {
         let mut lines = match &body.intent {

@@ -223,7 +223,7 @@ impl SigningRequest {
     }
 
     /// The quorums that must sign, by role.
-    fn quorums(&self) -> Vec<(&'static str, Quorum)> {
+    fn required_quorums_by_role(&self) -> Vec<(&'static str, Quorum)> {
         let current = self.policy();
         let RequestedOperation::ChangePolicy(change) = &self.operation else { return vec![("spend", current.spend)] };
         let current_keys = current.keys();
@@ -244,7 +244,7 @@ impl SigningRequest {
 
     /// Whether this key belongs to a quorum that must sign the request.
     pub(in crate::cli::wallet) fn accepts_signer(&self, key: &PublicKey) -> bool {
-        self.quorums().iter().any(|(_, quorum)| quorum.keys.contains(key))
+        self.required_quorums_by_role().iter().any(|(_, quorum)| quorum.keys.contains(key))
     }
 
     pub(super) fn signers(&self) -> impl Iterator<Item = &PublicKey> {
@@ -253,7 +253,7 @@ impl SigningRequest {
 
     pub(super) fn missing_signatures(&self) -> Vec<MissingSignatures> {
         let signed = self.signatures_for_message(0);
-        let missing = self.quorums().into_iter().map(|(role, quorum)| MissingSignatures {
+        let missing = self.required_quorums_by_role().into_iter().map(|(role, quorum)| MissingSignatures {
             role,
             count: quorum.missing(&signed),
             eligible_keys: quorum.keys.into_iter().filter(|key| !signed.contains_key(key)).collect(),
@@ -311,7 +311,7 @@ impl SigningRequest {
     }
 
     /// Adds the collected signatures to `prepared`, which is the request's transaction at index `member`.
-    pub(in crate::cli::wallet) fn authorize(
+    pub(in crate::cli::wallet) fn add_collected_signatures(
         &self,
         member: usize,
         prepared: Prepared,

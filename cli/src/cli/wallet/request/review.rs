@@ -55,7 +55,7 @@ impl ReviewArguments {
         }
         if let Some(client) = client
             && let Ok(Ok(Some((is_outdated, has_same_decimals)))) =
-                tokio::time::timeout(LEDGER_TIMEOUT, compare_with_ledger(&client, &request)).await
+                tokio::time::timeout(LEDGER_TIMEOUT, compare_policy_and_assets_with_ledger(&client, &request)).await
         {
             ensure!(
                 has_same_decimals,
@@ -85,7 +85,10 @@ impl ReviewArguments {
 
 /// Compares the signing request with the ledger. Returns whether the party's policy has changed and whether the asset
 /// descriptions match, or `None` if the nodes serve a different ledger.
-async fn compare_with_ledger(client: &Client, request: &SigningRequest) -> Result<Option<(bool, bool)>, Problem> {
+async fn compare_policy_and_assets_with_ledger(
+    client: &Client,
+    request: &SigningRequest,
+) -> Result<Option<(bool, bool)>, Problem> {
     if client.cluster().await?.name != request.ledger {
         return Ok(None);
     }

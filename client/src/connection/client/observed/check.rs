@@ -50,7 +50,11 @@ struct NodeLogCheck {
 impl Client {
     /// Checks the client's observed heads against the nodes' logs, and fails if a head is missing. Also updates the
     /// latest observed head, unless the ledger has lost a head that it had accepted in a committed transaction.
-    pub(super) async fn check_heads(&self, heads: &ObservedHeads, deadline: Instant) -> Result<(), Problem> {
+    pub(super) async fn check_heads_against_node_logs(
+        &self,
+        heads: &ObservedHeads,
+        deadline: Instant,
+    ) -> Result<(), Problem> {
         let expected = {
             let state = heads.lock();
             let HeadState {

@@ -13,7 +13,7 @@ use ledger::{AssetType, Quantity};
 use super::super::attempt::{AttemptResult, may_succeed_later};
 use super::super::funds::{quantity_of, saturating_difference, saturating_sum};
 use super::super::request::{PendingRequest, QueueKind};
-use super::super::reservation::ClaimMode;
+use super::super::reservation::ReservationSizing;
 use super::super::selection::{InputSelector, Selection, split_evenly, total_quantity};
 use super::queues::LOOKAHEAD_REQUESTS_MAX;
 use super::{Engine, QueueId};
@@ -24,7 +24,7 @@ use crate::connection::holdings::skip_overflowing;
 const SPLIT_OUTPUTS_MAX: usize = 128;
 /// The number of free positions above which a split transaction also merges the smallest positions. It is high enough
 /// that the exact-amount positions prepared for upcoming payments do not trigger a merge by themselves.
-const MERGE_THRESHOLD: usize = 3 * SPLIT_OUTPUTS_MAX;
+const FREE_POSITIONS_MERGE_THRESHOLD: usize = 3 * SPLIT_OUTPUTS_MAX;
 
 impl Engine {
     pub(super) fn conceals_balance(&self) -> bool {
@@ -36,7 +36,7 @@ impl Engine {
         let reservation = self.queues.get(&id).and_then(|queue| queue.waiting_requests.front()?.reservation_request());
         self.conceals_balance()
             || (matches!(self.selector, InputSelector::EqualShards { .. })
-                && reservation.is_some_and(|(reservation, _)| reservation.claim_mode != ClaimMode::Unrestricted))
+                && reservation.is_some_and(|(reservation, _)| reservation.sizing != ReservationSizing::Unrestricted))
     }
 
     /// Returns whether a queued request may be waiting for an exact-amount position of this asset. If so, the asset's
@@ -74,7 +74,7 @@ impl Engine {
         let surplus = funds
             .asset_totals(&asset)
             .free_positions
-            .saturating_sub(MERGE_THRESHOLD)
+            .saturating_sub(FREE_POSITIONS_MERGE_THRESHOLD)
             .min(self.limits.inputs_max.saturating_sub(claim.len()));
         let surplus_positions: Vec<_> = funds
             .free_positions(&asset)

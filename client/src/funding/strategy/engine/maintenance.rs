@@ -22,7 +22,7 @@ use crate::connection::holdings::skip_overflowing;
 const OTHER_PROCESSES_SHARING_KEY_MAX: usize = 8;
 /// The number of surplus positions, left for other processes with the same key, that triggers a merge. It exceeds the
 /// number of exact-amount positions that a process creates to conceal its balance.
-const SURPLUS_MERGE_THRESHOLD: usize = 512;
+const SURPLUS_POSITIONS_MERGE_THRESHOLD: usize = 512;
 
 impl Engine {
     /// Sends a merge or split transaction that carries no requests. `needed_by` is the queue whose first request is
@@ -73,7 +73,7 @@ impl Engine {
     /// Marks an asset's cached positions as possibly out of date, so that no request fails with insufficient funds
     /// until the holdings have been reread.
     pub(super) fn mark_stale(&mut self, asset: AssetType) {
-        self.required_refresh_by_stale_asset.insert(asset, self.refresh_count + 1);
+        self.required_refresh_count_by_stale_asset.insert(asset, self.refresh_count + 1);
     }
 
     pub(super) fn mark_needed_assets_stale(&mut self, item: &PendingRequest) {
@@ -105,11 +105,11 @@ impl Engine {
     /// many. They accumulate because incoming payments are also left unused while another process spends the asset.
     fn plan_surplus_merge(&self, funds: &mut Funds, asset: &AssetType) -> Option<Selection> {
         let surplus = funds.positions_left_for_other_processes(asset).len().saturating_sub(
-            self.options.merge_policy?.unmerged_position_count.saturating_mul(OTHER_PROCESSES_SHARING_KEY_MAX),
+            self.options.merge_policy?.positions_to_leave_unmerged.saturating_mul(OTHER_PROCESSES_SHARING_KEY_MAX),
         );
-        (surplus >= SURPLUS_MERGE_THRESHOLD).then(|| Selection {
+        (surplus >= SURPLUS_POSITIONS_MERGE_THRESHOLD).then(|| Selection {
             inputs: skip_overflowing(
-                funds.reclaim_smallest_parked_positions(asset, surplus.min(self.limits.inputs_max)),
+                funds.reclaim_smallest_left_for_others(asset, surplus.min(self.limits.inputs_max)),
             )
             .collect(),
             ..Selection::default()
@@ -126,8 +126,10 @@ impl Engine {
     }
 
     pub(super) fn plan_maintenance(&self, funds: &Funds, asset: &AssetType, stock: &Stock) -> Option<Selection> {
-        if let Some(MergePolicy { free_position_count_threshold: threshold, unmerged_position_count: retain_largest }) =
-            self.options.merge_policy
+        if let Some(MergePolicy {
+            free_position_count_threshold: threshold,
+            positions_to_leave_unmerged: retain_largest,
+        }) = self.options.merge_policy
             && stock.free_positions >= threshold
             && !self.awaits_split_outputs(asset)
             && !self.has_large_waiting_request(asset, stock)
@@ -201,7 +203,7 @@ impl Engine {
         match unspent {
             Ok(unspent) => {
                 self.holdings_as_of = self.refresh_started_at;
-                self.required_refresh_by_stale_asset.retain(|_, refresh| *refresh > self.refresh_count);
+                self.required_refresh_count_by_stale_asset.retain(|_, refresh| *refresh > self.refresh_count);
                 self.refresh_error = None;
                 self.apply_holdings(&unspent);
             }
@@ -239,7 +241,7 @@ impl Engine {
             is_paid_by(output, &party) || self.activity_by_asset.contains_key(&output.contract.asset())
         });
         expired_allocations.retain(|output| !self.refunds_in_flight.contains_key(&output.id));
-        for refund in self.sender.group_refunds(expired_allocations) {
+        for refund in self.sender.group_allocations_for_refund(expired_allocations) {
             self.refund_expired(refund);
         }
         self.mark_all_queues_dirty();

@@ -71,9 +71,10 @@ impl Engine {
             self.next_refresh_at = now + self.options.refresh_interval;
             self.refresh_unless_idle();
         }
-        while let Some((_, id)) = self.timers.first().copied().filter(|(next_dispatch_at, _)| *next_dispatch_at <= now)
+        while let Some((_, id)) =
+            self.scheduled_dispatches.first().copied().filter(|(next_dispatch_at, _)| *next_dispatch_at <= now)
         {
-            self.timers.pop_first();
+            self.scheduled_dispatches.pop_first();
             if let Some(queue) = self.queues.get_mut(&id) {
                 queue.next_dispatch_at = None;
             }
@@ -88,7 +89,7 @@ impl Engine {
                 self.schedule_dispatch(id, next_dispatch_at);
             }
         }
-        self.timers
+        self.scheduled_dispatches
             .first()
             .map_or(self.next_refresh_at, |(next_dispatch_at, _)| self.next_refresh_at.min(*next_dispatch_at))
     }
@@ -98,11 +99,11 @@ impl Engine {
     pub(super) fn schedule_dispatch(&mut self, id: QueueId, due: Instant) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         if let Some(before) = queue.next_dispatch_at.take() {
-            self.timers.remove(&(before, id));
+            self.scheduled_dispatches.remove(&(before, id));
         }
         if !queue.waiting_requests.is_empty() {
             queue.next_dispatch_at = Some(due);
-            self.timers.insert((due, id));
+            self.scheduled_dispatches.insert((due, id));
         } else if queue.in_flight_count == 0 {
             self.queues.remove(&id);
         }
@@ -284,7 +285,7 @@ impl Engine {
         let arrived_at = self.queues.get(&id)?.waiting_requests.front()?.arrived_at;
         let needs = self.first_request_required_funds(id);
         let is_refreshed = self.holdings_as_of >= arrived_at
-            && !needs.iter().any(|(asset, _)| self.required_refresh_by_stale_asset.contains_key(asset));
+            && !needs.iter().any(|(asset, _)| self.required_refresh_count_by_stale_asset.contains_key(asset));
         let is_refunding =
             self.refunds_in_flight.values().any(|returned| needs.iter().any(|(asset, _)| asset == returned));
         if is_refreshed && self.reclaim_funds_for_first_request(id) {
@@ -412,7 +413,7 @@ impl Engine {
     /// Lets a queue's first request wait for other transactions to release positions, or fails the request if its
     /// deadline has passed. Returns the time at which to check again.
     pub(super) fn wait_or_time_out(&mut self, id: QueueId, now: Instant) -> Option<Instant> {
-        if let Some(at) = self.parked_funds_reclaimable_at(id) {
+        if let Some(at) = self.funds_left_for_others_reclaimable_at(id) {
             return (now < at || !self.reclaim_funds_for_first_request(id)).then_some(at);
         }
         let funds_deadline = self.funds_deadline(id)?;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::super::attempt::TransactionDraft;
 use super::super::request::PendingRequest;
-use super::super::reservation::{ClaimMode, FundsReservation, RequiredFunds, ReservationRequest};
+use super::super::reservation::{FundsReservation, RequiredFunds, ReservationRequest, ReservationSizing};
 use super::super::selection::{FundsDemand, Selection, SelectionFailure, TransactionLimits, select_without_change};
 use super::{Engine, QueueId, TransactionPurpose};
 
@@ -28,7 +28,7 @@ impl Engine {
         };
         let (Selection { inputs: claim, grants, split_outputs, .. }, covered) =
             self.select_reservation(id, request, parties)?;
-        let is_offer = request.claim_mode != ClaimMode::Unrestricted;
+        let is_offer = request.sizing != ReservationSizing::Unrestricted;
         let Some(queue) = self.queues.get_mut(&id) else { return Ok(()) };
         queue.last_progress_at = Some(Instant::now());
         let Some(first_request) = queue.waiting_requests.pop_front() else { return Ok(()) };
@@ -70,13 +70,13 @@ impl Engine {
     fn select_reservation(
         &self,
         id: QueueId,
-        ReservationRequest { funds_per_swap: swaps, claim_mode: claim, .. }: &ReservationRequest,
+        ReservationRequest { funds_per_swap: swaps, sizing: claim, .. }: &ReservationRequest,
         parties: usize,
     ) -> Result<(Selection, Vec<usize>), SelectionFailure> {
         let inputs_max = self.limits.inputs_max / parties.max(1);
         let funds = self.funds.lock();
         let (mut reservation, mut covered, mut used) = (Selection::default(), Vec::new(), BTreeSet::new());
-        for indices in group_by_asset(swaps) {
+        for indices in group_swap_indices_by_asset(swaps) {
             let is_first = covered.is_empty();
             let demands: Vec<FundsDemand<'_>> = indices
                 .iter()
@@ -94,7 +94,7 @@ impl Engine {
             let selection_result = if self.pays_without_change(id) {
                 match select_without_change(&funds, &demands, bounds) {
                     Err(split @ SelectionFailure::NeedsSplit { asset, amount, .. })
-                        if *claim == ClaimMode::WholePosition && demands[0].required_funds.len() == 1 =>
+                        if *claim == ReservationSizing::WholePosition && demands[0].required_funds.len() == 1 =>
                     {
                         self.select_position_for_swap(id, &funds, &asset, amount).unwrap_or(Err(split))
                     }
@@ -129,7 +129,7 @@ impl Engine {
 
 /// Groups the indices of the swaps by their first asset and by whether they need other assets. The first swap's group
 /// comes first.
-fn group_by_asset(swaps: &[RequiredFunds]) -> Vec<Vec<usize>> {
+fn group_swap_indices_by_asset(swaps: &[RequiredFunds]) -> Vec<Vec<usize>> {
     let mut groups = BTreeMap::<_, Vec<usize>>::new();
     for (index, needs) in swaps.iter().enumerate() {
         groups.entry((needs.first().map(|(asset, _)| asset), needs.len() > 1)).or_default().push(index);

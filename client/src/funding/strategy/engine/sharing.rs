@@ -30,13 +30,13 @@ const BUSY_ASSET_SPENDING_DURATION_MIN: Duration = Duration::from_secs(1);
 const ASSET_CONTENTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a request waits for reserved positions to be released before it takes positions that were left for other
 /// processes with the same key. The wait is limited, because a swap offer may reserve positions for much longer.
-const PARKED_FUNDS_RECLAIM_DELAY: Duration = Duration::from_secs(1);
+const FUNDS_LEFT_FOR_OTHERS_RECLAIM_DELAY: Duration = Duration::from_secs(1);
 /// The largest pool size at which the `shards` strategy leaves a spare position for other processes with the same key.
 /// A larger pool usually has idle positions anyway, and under full load a spare would reduce throughput.
-const POOL_SIZE_WITH_SPARE_MAX: usize = 16;
+const POOL_SIZE_FOR_SPARE_POSITION_MAX: usize = 16;
 /// When the strategy reclaims a position that it left for other processes with the same key, it picks at random among
 /// at most this number of the largest positions.
-const RANDOM_CANDIDATES_MAX: usize = 16;
+const RECLAIM_CANDIDATE_POSITIONS_MAX: usize = 16;
 
 /// Tracks when the engine last spent an asset, and whether another process competed for its positions.
 #[derive(Debug, Default)]
@@ -86,7 +86,7 @@ impl Engine {
         matches!(
             self.selector,
             InputSelector::AllPositions
-                | InputSelector::EqualShards { target_shard_count: ..=POOL_SIZE_WITH_SPARE_MAX }
+                | InputSelector::EqualShards { target_shard_count: ..=POOL_SIZE_FOR_SPARE_POSITION_MAX }
         ) && self.activity_by_asset.get(asset).is_some_and(AssetActivity::is_busy)
             && !self.funds.lock().has_spare_position(asset)
     }
@@ -112,12 +112,12 @@ impl Engine {
 
     /// Returns the time at which a queue's first request may use parked positions (positions left for other processes
     /// with the same key), or `None` if no parked position would help.
-    pub(super) fn parked_funds_reclaimable_at(&self, id: QueueId) -> Option<Instant> {
-        self.find_asset_needing_parked_funds(id)?;
-        Some(self.waiting_since(id)? + PARKED_FUNDS_RECLAIM_DELAY.min(self.options.funds_timeout))
+    pub(super) fn funds_left_for_others_reclaimable_at(&self, id: QueueId) -> Option<Instant> {
+        self.find_asset_to_reclaim_from_others(id)?;
+        Some(self.waiting_since(id)? + FUNDS_LEFT_FOR_OTHERS_RECLAIM_DELAY.min(self.options.funds_timeout))
     }
 
-    fn find_asset_needing_parked_funds(&self, id: QueueId) -> Option<(AssetType, Quantity)> {
+    fn find_asset_to_reclaim_from_others(&self, id: QueueId) -> Option<(AssetType, Quantity)> {
         let (first, funds) = (self.queues.get(&id)?.waiting_requests.front()?, self.funds.lock());
         let mut needs = first.required_funds.iter().copied();
         needs.find(|(asset, required)| {
@@ -128,7 +128,7 @@ impl Engine {
     /// Takes back parked positions (positions left for other processes with the same key) for a queue's first request:
     /// one position if it covers the request, otherwise all of them. Returns whether any position was taken back.
     pub(super) fn reclaim_funds_for_first_request(&mut self, id: QueueId) -> bool {
-        let Some((asset, required)) = self.find_asset_needing_parked_funds(id) else { return false };
+        let Some((asset, required)) = self.find_asset_to_reclaim_from_others(id) else { return false };
         let mut funds = self.funds.lock();
         let sufficient: Vec<_> = funds
             .positions_left_for_other_processes(&asset)
@@ -141,11 +141,11 @@ impl Engine {
         let random = usize::from(next_u64(self.sender.client.entropy()).to_le_bytes()[0]);
         let chosen_position = match random % 2 {
             0 => sufficient.iter().min_by_key(|position| position.place.sequence),
-            _ => sufficient.get(random / 2 % sufficient.len().clamp(1, RANDOM_CANDIDATES_MAX)),
+            _ => sufficient.get(random / 2 % sufficient.len().clamp(1, RECLAIM_CANDIDATE_POSITIONS_MAX)),
         };
         match chosen_position {
             Some(position) => funds.insert(position),
-            None => _ = funds.reclaim_smallest_parked_positions(&asset, usize::MAX),
+            None => _ = funds.reclaim_smallest_left_for_others(&asset, usize::MAX),
         }
         drop(funds);
         self.activity_by_asset.entry(asset).or_default().last_continuous_spending_period = None;

@@ -149,7 +149,7 @@ impl SwapBatch {
             );
         let result = task.map(|result| result.unwrap_or(Err(Unsettled::Stopped))).boxed().shared();
         for swap in &mut swaps {
-            swap.abandoned_attempts.push(result.clone());
+            swap.unresolved_earlier_attempts.push(result.clone());
             swap.retry_count += 1;
         }
         let reason = Unsettled::Rejected(Rejection::SignatureInvalid { signer: 0 });

@@ -13,7 +13,7 @@ use rocksdb_checksums::TableFile;
 use crate::{StorageFault, directory, uncached};
 
 /// The number of bytes read from a file at a time while its checksums are computed.
-const READ_CHUNK_BYTES: usize = 1 << 20;
+const BYTES_PER_READ: usize = 1 << 20;
 /// The open file limit for a database that is only inspected, which prevents RocksDB from opening all of its SST files.
 const OPEN_FILES_MAX: i32 = 32;
 
@@ -32,10 +32,10 @@ impl FileDigest {
 
     /// Reads the next chunk of `file`, bypassing the page cache, and adds it to the digest. Returns the number of bytes
     /// read, which is 0 at the end of the file.
-    pub(super) fn hash_next_chunk(&mut self, file: &Path) -> Result<u64, StorageFault> {
+    pub(super) fn hash_next_bytes(&mut self, file: &Path) -> Result<u64, StorageFault> {
         let before = self.length();
         self.update(
-            &uncached::read(file, before, READ_CHUNK_BYTES)
+            &uncached::read(file, before, BYTES_PER_READ)
                 .map_err(|error| StorageFault::from_read_error(error, file))?,
         );
         Ok(self.length() - before)
@@ -69,7 +69,7 @@ pub(super) struct ReadOnlyDatabase {
     database: DB,
     path: PathBuf,
     /// The SST files by name.
-    pub(super) files: BTreeMap<String, TableFile>,
+    pub(super) sst_files_by_name: BTreeMap<String, TableFile>,
 }
 
 impl ReadOnlyDatabase {
@@ -89,7 +89,7 @@ impl ReadOnlyDatabase {
         if !directory::list_names(path)?.iter().filter(|name| name.ends_with(".sst")).eq(files.keys()) {
             return Err(StorageFault::corruption(path, "the MANIFEST", "it does not list the table files that exist"));
         }
-        Ok(Self { database, path: path.to_owned(), files })
+        Ok(Self { database, path: path.to_owned(), sst_files_by_name: files })
     }
 
     /// Verifies the checksum of every block in every table.

@@ -19,7 +19,7 @@ const UNSPENT_TABLE_SORTED_RUNS_MAX: i32 = 8;
 /// The base level size and target file size of the `Meta`, `MerkleTiles` and `Attestations` tables. Each flush overlaps
 /// several key ranges of these tables, so RocksDB's default level size would cause 256 MiB to be rewritten after every
 /// fourth flush.
-const FIRST_LEVEL_BYTES: u64 = 8 << 20;
+const BASE_LEVEL_BYTES: u64 = 8 << 20;
 /// The range from which each process randomly picks how many sorted runs of a history table to merge at once. The
 /// randomness prevents all replicas from compacting at the same time.
 const SORTED_RUNS_PER_MERGE_RANGE: Range<u8> = 12..17;
@@ -44,7 +44,7 @@ pub(super) fn is_history_table(table: Table) -> bool {
 
 impl LedgerDatabase {
     /// Returns the compaction backlog: the number of excess level-0 files in the table that is furthest behind.
-    pub(super) fn compaction_backlog(&self) -> u64 {
+    pub(super) fn excess_level0_file_count(&self) -> u64 {
         let surplus = |table| {
             let files = self
                 .property_int_value_cf(self.column_family(table), rocksdb::properties::num_files_at_level(0))
@@ -65,8 +65,8 @@ pub(super) fn compaction_options(table: Table) -> Options {
         family.set_level_zero_file_num_compaction_trigger(UNSPENT_TABLE_SORTED_RUNS_MAX);
     }
     if matches!(table, Table::Meta | Table::MerkleTiles | Table::Attestations) {
-        family.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES);
-        family.set_target_file_size_base(FIRST_LEVEL_BYTES);
+        family.set_max_bytes_for_level_base(BASE_LEVEL_BYTES);
+        family.set_target_file_size_base(BASE_LEVEL_BYTES);
     }
     // Slow down writes only if there are too many sorted runs, and not because of pending compaction bytes, which grow
     // with the ledger. All tables are flushed together, so a write stall in any table would stall the log.

@@ -29,7 +29,7 @@ pub(super) struct SnapshotRestore {
     /// The CRC32C of each file that arrived in order with the right hash, and so need not be hashed again.
     verified_crc32c_by_file: BTreeMap<String, u32>,
     /// Whether all files are verified and durable.
-    is_prepared: bool,
+    is_verified_and_durable: bool,
 }
 
 impl SnapshotRestore {
@@ -44,7 +44,7 @@ impl SnapshotRestore {
             staging_directory: staging_directory.into(),
             current_file: None,
             verified_crc32c_by_file: BTreeMap::new(),
-            is_prepared: false,
+            is_verified_and_durable: false,
         };
         fs::create_dir(&restore.staging_directory).map_err(|error| restore.io_fault(error))?;
         for file in restore.manifest.files() {
@@ -65,7 +65,7 @@ impl SnapshotRestore {
         let database = ReadOnlyDatabase::open(&self.staging_directory)?;
         for (file, crc32c) in files.iter().zip(checksums) {
             if database
-                .files
+                .sst_files_by_name
                 .get(file.name())
                 .is_some_and(|written| !matches_recorded_checksum(written, file.length(), crc32c))
             {
@@ -86,7 +86,7 @@ impl SnapshotRestore {
             return Ok(*crc32c);
         }
         let mut digest = FileDigest::default();
-        while digest.hash_next_chunk(&path)? > 0 {}
+        while digest.hash_next_bytes(&path)? > 0 {}
         let hash = digest.hash();
         if hash != file.hash() {
             return Err(snapshot_mismatch(format!("{} has the hash {hash} instead of {}", file.name(), file.hash())));
@@ -102,7 +102,7 @@ impl SnapshotSink for SnapshotRestore {
         if end.is_none_or(|end| end > entry.length()) {
             return Err(snapshot_mismatch(format!("a piece of {file} lies beyond its end at {}", entry.length())));
         }
-        self.is_prepared = false;
+        self.is_verified_and_durable = false;
         self.verified_crc32c_by_file.remove(file);
         let current_file = self.current_file.take().filter(|(name, digest)| name == file && digest.length() == offset);
         uncached::write(&self.staging_directory.join(entry.name()), offset, bytes)
@@ -118,12 +118,12 @@ impl SnapshotSink for SnapshotRestore {
     }
 
     fn prepare_to_finish(&mut self) -> Result<(), StorageFault> {
-        if !self.is_prepared {
+        if !self.is_verified_and_durable {
             self.verify().map_err(|fault| {
                 if fault.is_corruption() { snapshot_mismatch(fault.message_without_advice()) } else { fault }
             })?;
             directory::sync_directory_and_files(&self.staging_directory)?;
-            self.is_prepared = true;
+            self.is_verified_and_durable = true;
         }
         Ok(())
     }

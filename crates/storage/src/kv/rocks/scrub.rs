@@ -52,7 +52,7 @@ pub(super) fn scrub_items(store: &Arc<RocksInner>) -> Result<Vec<ScrubItem>, Sto
         kind: StoredDataKind::Snapshot,
         name: "snapshot/unreadable".to_owned(),
         size_bytes: 0,
-        verify_next_chunk: Box::new(move || Err(fault.clone())),
+        verify_next_bytes: Box::new(move || Err(fault.clone())),
     }));
     Ok(items)
 }
@@ -72,7 +72,7 @@ fn manifest_scrub_item(store: Weak<RocksInner>) -> ScrubItem {
         kind: StoredDataKind::Tables,
         name: "tables/MANIFEST".to_owned(),
         size_bytes: 0,
-        verify_next_chunk: Box::new(step),
+        verify_next_bytes: Box::new(step),
     }
 }
 
@@ -83,7 +83,7 @@ fn sst_file_scrub_item(store: Weak<RocksInner>, path: PathBuf, file: TableFile, 
             matches_recorded_checksum(&file, digest.length(), digest.crc32c())
                 && hash.is_none_or(|hash| hash == digest.hash())
         };
-        verify_next_chunk(&mut digest, &path, is_intact).or_else(|fault| {
+        verify_next_bytes(&mut digest, &path, is_intact).or_else(|fault| {
             // Report the fault only if the file is still in use, because a compaction or a restore may have deleted it.
             let store = store.upgrade().ok_or(StorageFault::EngineClosed)?;
             let database = store.database();
@@ -91,7 +91,7 @@ fn sst_file_scrub_item(store: Weak<RocksInner>, path: PathBuf, file: TableFile, 
             if is_in_use { Err(fault) } else { Ok(ScrubStep::final_step(0)) }
         })
     };
-    ScrubItem { kind: StoredDataKind::Tables, name, size_bytes: bytes, verify_next_chunk: Box::new(step) }
+    ScrubItem { kind: StoredDataKind::Tables, name, size_bytes: bytes, verify_next_bytes: Box::new(step) }
 }
 
 fn snapshot_file_scrub_item(snapshot: Weak<StoredSnapshot>, file: FileEntry) -> ScrubItem {
@@ -99,21 +99,21 @@ fn snapshot_file_scrub_item(snapshot: Weak<StoredSnapshot>, file: FileEntry) -> 
     let step = move || {
         let Some(snapshot) = snapshot.upgrade() else { return Ok(ScrubStep::final_step(0)) };
         let step =
-            verify_next_chunk(&mut digest, &snapshot.path().join(file.name()), |digest| digest.hash() == file.hash());
+            verify_next_bytes(&mut digest, &snapshot.path().join(file.name()), |digest| digest.hash() == file.hash());
         if step.as_ref().is_err_and(StorageFault::is_corruption) {
             snapshot.discard();
         }
         step
     };
-    ScrubItem { kind: StoredDataKind::Snapshot, name, size_bytes: bytes, verify_next_chunk: Box::new(step) }
+    ScrubItem { kind: StoredDataKind::Snapshot, name, size_bytes: bytes, verify_next_bytes: Box::new(step) }
 }
 
-fn verify_next_chunk(
+fn verify_next_bytes(
     digest: &mut FileDigest,
     path: &Path,
     is_intact: impl Fn(&FileDigest) -> bool,
 ) -> Result<ScrubStep, StorageFault> {
-    match digest.hash_next_chunk(path)? {
+    match digest.hash_next_bytes(path)? {
         0 if !is_intact(digest) => Err(checksum_mismatch(path)),
         bytes => Ok(ScrubStep { bytes_read: bytes, is_last: bytes == 0 }),
     }
@@ -139,5 +139,5 @@ fn row_scan_scrub_item(store: Weak<RocksInner>, table: Table, bytes: usize) -> S
         Ok(ScrubStep { bytes_read: count(scanned), is_last: !rows.valid() })
     };
     let name = format!("tables/{}", table.name());
-    ScrubItem { kind: StoredDataKind::Tables, name, size_bytes: count(bytes), verify_next_chunk: Box::new(step) }
+    ScrubItem { kind: StoredDataKind::Tables, name, size_bytes: count(bytes), verify_next_bytes: Box::new(step) }
 }

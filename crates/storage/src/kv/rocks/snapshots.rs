@@ -240,7 +240,7 @@ fn build_manifest(path: &Path, label: Bytes, previous: Option<&StoredSnapshot>) 
     let mut new_hash = |name: &str, file: &Path| {
         let Some(database) = &database else { return Ok(None) };
         let Some(digest) = none_if_corrupt(hash_file_throttled(file))? else { return Ok(None) };
-        let Some(written) = database.files.get(name) else { return Ok(Some(digest.hash())) };
+        let Some(written) = database.sst_files_by_name.get(name) else { return Ok(Some(digest.hash())) };
         if written.crc32c.is_none() && are_blocks_intact.is_none() {
             // The file has no CRC32C, so check block checksums instead. Do this only once, because RocksDB can verify
             // blocks only for a whole database.
@@ -275,7 +275,7 @@ fn hash_file_throttled(file: &Path) -> Result<FileDigest, StorageFault> {
     let mut digest = FileDigest::default();
     loop {
         let started_at = Instant::now();
-        if digest.hash_next_chunk(file)? == 0 {
+        if digest.hash_next_bytes(file)? == 0 {
             return Ok(digest);
         }
         sleep(started_at.elapsed().min(HASHING_PAUSE_MAX));

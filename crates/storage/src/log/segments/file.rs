@@ -50,7 +50,7 @@ pub(super) struct SegmentHeader {
     /// Offset at which the previous segment ended.
     pub(super) previous_segment_end_offset: u64,
     /// The range of indices that the log held, encoded by [`super::LogIndexRange::to_bytes`].
-    pub(super) index_range: [u8; 16],
+    pub(super) encoded_index_range: [u8; 16],
     /// The log's metadata as (key code, value) pairs, sorted by [`crate::MetaKey::code`].
     pub(super) log_metadata_pairs: Vec<(u8, Vec<u8>)>,
 }

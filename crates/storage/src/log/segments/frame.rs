@@ -127,7 +127,8 @@ pub(super) fn decode(content: &Bytes, operations: Range<usize>) -> Option<Vec<(L
         let kind = content[take(&mut offset, 1)?][0];
         let op = match kind {
             PUT_TAG => {
-                let range = length_at(content, take(&mut offset, 4)?).and_then(|length| take(&mut offset, length))?;
+                let range =
+                    decode_length_at(content, take(&mut offset, 4)?).and_then(|length| take(&mut offset, length))?;
                 let index = u64::from_be_bytes(*content[range.clone()].first_chunk()?);
                 let record = record::verify_and_decode(index, &content.slice(range.clone())).ok()?;
                 (LogOp::Put { index, record }, range)
@@ -140,7 +141,8 @@ pub(super) fn decode(content: &Bytes, operations: Range<usize>) -> Option<Vec<(L
             META_TAG => {
                 let code = content[take(&mut offset, 1)?][0];
                 let key = MetaKey::from_code(code)?;
-                let range = length_at(content, take(&mut offset, 4)?).and_then(|length| take(&mut offset, length))?;
+                let range =
+                    decode_length_at(content, take(&mut offset, 4)?).and_then(|length| take(&mut offset, length))?;
                 (LogOp::PutMeta { key, value: content.slice(range.clone()) }, range)
             }
             _ => return None,
@@ -150,7 +152,7 @@ pub(super) fn decode(content: &Bytes, operations: Range<usize>) -> Option<Vec<(L
     Some(ops)
 }
 
-fn length_at(content: &Bytes, range: Range<usize>) -> Option<usize> {
+fn decode_length_at(content: &Bytes, range: Range<usize>) -> Option<usize> {
     usize::try_from(u32::from_be_bytes(*content[range].first_chunk()?)).ok()
 }
 

@@ -25,7 +25,7 @@ pub(super) fn recover(directory: &Path, is_fresh: bool) -> Result<(DurableLog, O
         let next = file::read(directory, number)?;
         let end = saturating::to_usize(next.header.previous_segment_end_offset);
         replay(&mut durable_log, &segment, Some(end))?;
-        check_header(&durable_log, &next)?;
+        check_header_continuity(&durable_log, &next)?;
         segment = next;
     }
     let end = replay(&mut durable_log, &segment, None)?;
@@ -52,7 +52,7 @@ fn segment_numbers(directory: &Path, is_fresh: bool) -> Result<Vec<u64>, Storage
 /// Initialises the log's index range and metadata from the oldest segment's header. The range may include entries from
 /// segments that have since been removed; [`check_no_missing_entries`] later verifies that those entries were purged.
 fn restore_from_header(durable: &mut DurableLog, segment: &ScannedSegment) -> Result<(), StorageFault> {
-    let extent = LogIndexRange::from_bytes(&segment.header.index_range)
+    let extent = LogIndexRange::from_bytes(&segment.header.encoded_index_range)
         .ok_or_else(|| corruption_fault(segment, 0, "the extent is invalid"))?;
     durable.index_range = extent;
     for (code, value) in &segment.header.log_metadata_pairs {
@@ -89,7 +89,7 @@ fn replay(durable: &mut DurableLog, segment: &ScannedSegment, end: Option<usize>
             durable.index_range = after;
         }
         offset = next;
-        durable.extend_segment(segment.header.number, offset);
+        durable.set_segment_end_offset(segment.header.number, offset);
     }
     if end.is_some_and(|end| offset != end) {
         return Err(corruption_fault(
@@ -113,10 +113,10 @@ fn has_valid_frame_after(segment: &ScannedSegment, offset: usize) -> bool {
     })
 }
 
-fn check_header(durable: &DurableLog, next: &ScannedSegment) -> Result<(), StorageFault> {
+fn check_header_continuity(durable: &DurableLog, next: &ScannedSegment) -> Result<(), StorageFault> {
     let expected = durable.next_segment_header(next.header.number, 0);
-    if (expected.index_range, &expected.log_metadata_pairs)
-        == (next.header.index_range, &next.header.log_metadata_pairs)
+    if (expected.encoded_index_range, &expected.log_metadata_pairs)
+        == (next.header.encoded_index_range, &next.header.log_metadata_pairs)
     {
         return Ok(());
     }
@@ -125,7 +125,7 @@ fn check_header(durable: &DurableLog, next: &ScannedSegment) -> Result<(), Stora
 
 /// Checks that every entry in the log's index range was found in a segment.
 fn check_no_missing_entries(durable: &DurableLog, directory: &Path) -> Result<(), StorageFault> {
-    let Some((begin, last)) = durable.index_range.bounds() else { return Ok(()) };
+    let Some((begin, last)) = durable.index_range.first_and_last() else { return Ok(()) };
     let indexed_range = durable.record_disk_positions.range();
     if indexed_range == (begin..durable.index_range.end()) {
         return Ok(());

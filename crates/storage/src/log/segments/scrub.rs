@@ -8,7 +8,7 @@ use crate::uncached::{self, BLOCK_BYTES};
 use crate::{ScrubItem, ScrubStep, StorageFault, StoredDataKind};
 
 /// The number of bytes that the scrub reads from a segment at a time. It reads more if a single frame is longer.
-const READ_CHUNK_BYTES: usize = 1 << 20;
+const BYTES_PER_READ: usize = 1 << 20;
 
 /// Returns one integrity check for each log segment. For the segment that is being written, the check covers only the
 /// frames that are already durable.
@@ -34,7 +34,7 @@ pub(super) fn scrub_items(log: &Arc<SegmentLogInner>) -> Vec<ScrubItem> {
             kind: StoredDataKind::Log,
             name,
             size_bytes: to_u64(segment.end_offset),
-            verify_next_chunk: Box::new(step),
+            verify_next_bytes: Box::new(step),
         }
     });
     items.collect()
@@ -51,7 +51,7 @@ struct FrameCursor {
 impl FrameCursor {
     fn verify_next(&mut self) -> Result<ScrubStep, StorageFault> {
         let (begin, base) = (self.offset, self.offset - self.offset % BLOCK_BYTES);
-        let mut length = READ_CHUNK_BYTES;
+        let mut length = BYTES_PER_READ;
         loop {
             let content = uncached::read(&self.path, to_u64(base), length.min(self.end_offset - base))
                 .map_err(|error| StorageFault::from_read_error(error, &self.path))?;

@@ -141,7 +141,7 @@ impl KeyService for KeyDirectory {
         Ok(self.party_file_paths_by_name()?.into_iter().map(load).collect())
     }
 
-    fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
+    fn create_key(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
         let name = AddressBook::valid_name(name).map_err(|fault| DeskFault::InvalidSettings(fault.to_string()))?;
         LocalDisk.create_directory(&self.0).map_err(|fault| DeskFault::file(&self.0, fault))?;
         let _lock = self.lock();

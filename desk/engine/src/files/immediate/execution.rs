@@ -30,9 +30,9 @@ impl FileSession {
             None => self.with_queued_status(self.execute_immediately(line).await),
         };
         report.flag_unpublished_hold();
-        report.party = line.identities.first().filter(|_| line.iso_message.is_some()).map(|name| name.party);
+        report.sending_party = line.identities.first().filter(|_| line.iso_message.is_some()).map(|name| name.party);
         if report.error.is_some() {
-            report.written_terms =
+            report.reference_and_written_terms =
                 Some(Box::new((line.identifying_reference().map(str::to_owned), line.written_terms.clone())));
         }
         report
@@ -66,7 +66,8 @@ impl FileSession {
             report.description =
                 line.identifying_reference().map(|it| format!("{} is not cancelled", client::quoted_text(it)));
         }
-        if line.identifying_reference().is_none() || line.belongs_to_other_party() || line.is_cancellation_request() {
+        if line.identifying_reference().is_none() || line.is_unauthorised_for_party() || line.is_cancellation_request()
+        {
             return report.with_error(error.clone());
         }
         let Some(stop) = NotDueReason::for_line(line).filter(|_| line.due_status == DueStatus::Cancelled) else {
@@ -197,7 +198,7 @@ impl FileSession {
 
     pub(in crate::files) async fn is_cancelled(&self, names: &[LineIdentity]) -> Result<bool, EngineError> {
         for name in names {
-            if self.runner.journal.is_reference_cancelled(name.reference_id()).await? {
+            if self.runner.journal.is_reference_cancelled(name.identifying_note_id()).await? {
                 return Ok(true);
             }
         }
@@ -220,15 +221,17 @@ impl FileSession {
             }
             (None, Some(CounterpartMatch::DifferentTerms { line, mismatch, legs, date })) => {
                 let legs = self.runner.matcher.describe_legs(legs).await?;
-                let detail =
-                    match (*mismatch == TradeDifference::Date, *mismatch == TradeDifference::UnitsVersusFaceAmount) {
-                        (true, _) => format!("line {line} has the settlement date {date}"),
-                        (_, true) => {
-                            format!("this line and line {line} disagree on whether the quantity is a face amount")
-                        }
-                        _ => format!("line {line} states that {legs}"),
-                    };
-                (UnsettledReason::Mismatch(*mismatch), EngineError::TradeMismatch(detail))
+                let detail = match (
+                    *mismatch == TradeDifference::SettlementDate,
+                    *mismatch == TradeDifference::UnitsVersusFaceAmount,
+                ) {
+                    (true, _) => format!("line {line} has the settlement date {date}"),
+                    (_, true) => {
+                        format!("this line and line {line} disagree on whether the quantity is a face amount")
+                    }
+                    _ => format!("line {line} states that {legs}"),
+                };
+                (UnsettledReason::TermsMismatch(*mismatch), EngineError::TradeMismatch(detail))
             }
             (
                 None,
@@ -268,7 +271,7 @@ impl FileSession {
             Some(CounterpartMatch::UnexpectedProposer(third)) => {
                 let third = self.runner.matcher.names().address_book().party_text(third);
                 (
-                    UnsettledReason::Mismatch(TradeDifference::Counterparty),
+                    UnsettledReason::TermsMismatch(TradeDifference::Counterparty),
                     format!("{third} has proposed a trade under this reference"),
                 )
             }
@@ -398,7 +401,7 @@ impl FileSession {
         let lock = self.trade_lock(references);
         let _guard = lock.lock().await;
         if let [own, theirs] = *sides {
-            if self.try_swap(line, [own, theirs], report).await? {
+            if self.try_settle_as_swap(line, [own, theirs], report).await? {
                 return Ok(());
             }
             // Check both sides first, so that the first side locks no funds if the second cannot accept.
@@ -409,7 +412,7 @@ impl FileSession {
             && !self.is_cancelled(std::slice::from_ref(&name)).await?
         {
             let work = SideAction::Trade { side: &side.reversed(), has_counterpart: true };
-            if self.try_swap(line, [*own, LineSide { identity: &name, action: work }], report).await? {
+            if self.try_settle_as_swap(line, [*own, LineSide { identity: &name, action: work }], report).await? {
                 return Ok(());
             }
         }
@@ -419,7 +422,7 @@ impl FileSession {
             }
         }
         if let (LineStatus::AwaitingCounterparty, Some(side), [own]) = (report.status, trade, sides.as_slice())
-            && self.settle_counterpart(line, side, report).await?
+            && self.try_execute_counterparty_message(line, side, report).await?
         {
             matcher.settle_side(&self.caller, instruction_index_for_line(line.line_number), *own, report).await?;
         }
@@ -460,7 +463,7 @@ impl FileSession {
 
     /// Executes the counterparty's message from the same file immediately, so that both sides are confirmed. Returns
     /// whether it succeeded.
-    async fn settle_counterpart(
+    async fn try_execute_counterparty_message(
         &self,
         line: &PlannedLine,
         side: &TradeSide,

@@ -16,7 +16,7 @@ use crate::model::instruction::{AdditionalReferences, Instruction, InstructionAc
 impl FileSession {
     /// Tries to settle both sides in one transaction. Returns `false` if nothing was done, in which case each side must
     /// be settled separately.
-    pub(in crate::files) async fn try_swap(
+    pub(in crate::files) async fn try_settle_as_swap(
         &self,
         line: &PlannedLine,
         sides: [LineSide<'_>; 2],
@@ -31,9 +31,9 @@ impl FileSession {
             counterparty_reference: their_proposal
                 .reference
                 .filter(|their_proposal| Some(their_proposal) != own_proposal.reference.as_ref()),
-            further: AdditionalReferences {
-                counterparty_second_reference: their_proposal.further.second_reference,
-                ..own_proposal.further
+            additional_references: AdditionalReferences {
+                counterparty_second_reference: their_proposal.additional_references.second_reference,
+                ..own_proposal.additional_references
             },
             ..own_proposal
         };

@@ -57,13 +57,13 @@ impl LineIdentity {
         self.instruction_reference.as_ref().unwrap_or(&self.trade_reference)
     }
 
-    pub(in crate::files) fn reference_id(&self) -> NoteId {
+    pub(in crate::files) fn identifying_note_id(&self) -> NoteId {
         NoteId::of_reference(&self.party, self.identifying_reference())
     }
 
     /// Returns the note ids of the line's own reference and of its trade reference.
-    pub(in crate::files) fn reference_ids(&self) -> [NoteId; 2] {
-        [self.reference_id(), NoteId::of_reference(&self.party, &self.trade_reference)]
+    pub(in crate::files) fn identifying_and_trade_note_ids(&self) -> [NoteId; 2] {
+        [self.identifying_note_id(), NoteId::of_reference(&self.party, &self.trade_reference)]
     }
 
     /// Whether `reference` is the line's trade reference, or was derived from it.
@@ -149,7 +149,7 @@ impl LineSettlementLookup {
         }
         // Fall back to the trade reference, which is the only reference that older desk versions, table rows and JSON
         // instructions use.
-        if let Some(claimed) = self.journal.references_assigned_to([party; 2], instruction).await?.pop() {
+        if let Some(claimed) = self.journal.references_assigned_to_instruction([party; 2], instruction).await?.pop() {
             return Ok(self.find_by_reference(party, claimed).await?);
         }
         let Some(found) =

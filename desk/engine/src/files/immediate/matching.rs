@@ -356,7 +356,7 @@ impl TradeMatcher {
         trade_difference: TradeDifference,
         report: &mut LineReport,
     ) -> Result<EngineError, EngineError> {
-        report.unsettled_reason = Some(UnsettledReason::Mismatch(trade_difference));
+        report.unsettled_reason = Some(UnsettledReason::TermsMismatch(trade_difference));
         let other_party = theirs.record.legs.iter().map(|leg| leg.payer).find(|payer| *payer != side.identity.party);
         let other_party =
             other_party.map(|other_party| self.names.address_book().party_text(&other_party)).unwrap_or_default();
@@ -395,12 +395,16 @@ pub(in crate::files) fn first_difference(party: &Party, own_legs: &[Leg], other_
         (mine[0] != theirs[0], TradeDifference::DeliveredQuantity),
         (mine[1] != theirs[1], TradeDifference::ReceivedQuantity),
     ];
-    checks.into_iter().find(|(differs, _)| *differs).map_or(TradeDifference::Date, |(_, difference)| difference)
+    checks
+        .into_iter()
+        .find(|(differs, _)| *differs)
+        .map_or(TradeDifference::SettlementDate, |(_, difference)| difference)
 }
 
 /// Whether another desk or the counterparty has changed the trade since the journal was read.
 pub(in crate::files) fn is_concurrent_change(error: &EngineError) -> bool {
-    error.is_conflict() && !matches!(error, EngineError::InsufficientFunds(_) | EngineError::TransactionNotSent(_))
+    error.is_ledger_state_conflict()
+        && !matches!(error, EngineError::InsufficientFunds(_) | EngineError::TransactionNotSent(_))
 }
 
 fn build_execute_step(
@@ -416,8 +420,8 @@ fn with_references(
 ) -> Instruction {
     Instruction {
         reference: Some(reference.to_string()),
-        further,
-        earlier_references: Vec::new(),
+        additional_references: further,
+        legacy_references: Vec::new(),
         ..instruction.clone()
     }
 }

@@ -25,13 +25,13 @@ impl FileSession {
     ) -> Result<(), EngineError> {
         let (journal, mut mismatched) = (&self.runner.journal, None);
         let mut candidates =
-            journal.references_assigned_to([name.party, leg.payer], name.identifying_reference()).await?;
+            journal.references_assigned_to_instruction([name.party, leg.payer], name.identifying_reference()).await?;
         candidates.push(name.trade_reference.clone());
         candidates.extend(journal.deliveries_of_trade(leg.payer, &name.trade_reference).await?);
         for reference in candidates {
             match self.find_delivery(leg, reference).await? {
                 Some(found) if !found.record.has_legs(&[*leg]) => mismatched = Some(found.record),
-                Some(found) if self.confirm_delivery(name, leg, &found, report).await? => return Ok(()),
+                Some(found) if self.try_assign_delivery_to_receipt(name, leg, &found, report).await? => return Ok(()),
                 Some(_) | None => {}
             }
         }
@@ -41,7 +41,7 @@ impl FileSession {
                 let Ok(reference) = reference.parse() else { continue };
                 if journal.trade_of_delivery(leg.payer, &reference).await?.is_none()
                     && let Some(found) = self.find_delivery(&leg, reference).await?
-                    && self.confirm_delivery(name, &leg, &found, report).await?
+                    && self.try_assign_delivery_to_receipt(name, &leg, &found, report).await?
                 {
                     report.add_remark(&format!("assumed to be the counterparty's {:?}", found.reference.as_str()));
                     return Ok(());
@@ -51,7 +51,7 @@ impl FileSession {
         report.status = LineStatus::AwaitingCounterparty;
         if let Some(record) = mismatched {
             report.unsettled_reason =
-                Some(UnsettledReason::Mismatch(first_difference(&name.party, &[leg], &record.legs)));
+                Some(UnsettledReason::TermsMismatch(first_difference(&name.party, &[leg], &record.legs)));
             report.add_remark(&format!(
                 "under this reference, {}",
                 self.runner.matcher.describe_legs(&record.legs).await?
@@ -73,7 +73,7 @@ impl FileSession {
 
     /// Assigns the delivery to this receipt instruction and reports the line as settled. Returns `false` if the
     /// delivery is already assigned to another receipt instruction.
-    async fn confirm_delivery(
+    async fn try_assign_delivery_to_receipt(
         &self,
         name: &LineIdentity,
         leg: &Leg,

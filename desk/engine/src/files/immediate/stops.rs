@@ -25,7 +25,7 @@ use crate::files::planned::PlannedLine;
 use crate::files::queued::QueueMode;
 use crate::files::repeats::LineEffect;
 use crate::files::report::LineReport;
-use crate::instructions::LOCAL_ONLY_NOTICE;
+use crate::instructions::UNPUBLISHED_CHANGE_NOTICE;
 use crate::model::instruction::{AdditionalReferences, Instruction, InstructionAction};
 use crate::model::record::{SettlementStatus, format_rfc3339};
 
@@ -91,7 +91,7 @@ impl FileSession {
                     .map(|own_settlement| (name, own_settlement)),
             );
         }
-        let references: Vec<_> = names.iter().map(LineIdentity::reference_id).collect();
+        let references: Vec<_> = names.iter().map(LineIdentity::identifying_note_id).collect();
         if stop.reason == UnsettledReason::Cancelled
             && !self.dry_run
             && !self
@@ -102,16 +102,16 @@ impl FileSession {
                 .await
         {
             report.is_change_local_to_desk = true;
-            report.add_remark(LOCAL_ONLY_NOTICE);
+            report.add_remark(UNPUBLISHED_CHANGE_NOTICE);
         }
         // If the file is queued, a cancellation may also refer to another row of the same file with the same reference.
         let has_row = self.queue_mode == QueueMode::RequestedBySender
             && line.related_lines.identical_line.or(line.related_lines.conflicting_line).is_some();
         let mut is_known = is_in_file || has_row;
         if let Some(name) = names.first() {
-            is_known |= is_cancellation && self.runner.journal.is_awaiting_release(name.reference_id()).await?;
+            is_known |= is_cancellation && self.runner.journal.is_awaiting_release(name.identifying_note_id()).await?;
             if stop.reason != UnsettledReason::Cancelled && !self.dry_run {
-                self.runner.journal.set_awaiting_release(name.reference_ids(), true).await?;
+                self.runner.journal.set_awaiting_release(name.identifying_and_trade_note_ids(), true).await?;
             }
         }
         let rank = |own_settlement: &LineSettlement| {
@@ -169,12 +169,12 @@ impl FileSession {
         let (journal, Some((own_identity, others))) = (&self.runner.journal, line.identities.split_first()) else {
             return Ok(false);
         };
-        if !self.dry_run && journal.is_awaiting_release(own_identity.reference_id()).await? {
+        if !self.dry_run && journal.is_awaiting_release(own_identity.identifying_note_id()).await? {
             self.runner.planner.check_acts_for(&*self.caller, &own_identity.party)?;
-            journal.set_awaiting_release(own_identity.reference_ids(), false).await?;
+            journal.set_awaiting_release(own_identity.identifying_and_trade_note_ids(), false).await?;
         }
         for other in others {
-            if journal.is_awaiting_release(other.reference_id()).await?
+            if journal.is_awaiting_release(other.identifying_note_id()).await?
                 && self.runner.matcher.line_settlements().has_no_open_or_settled_line(&line.identities).await?
             {
                 let party = self.runner.matcher.names().address_book().party_text(&other.party);
@@ -215,7 +215,7 @@ impl FileSession {
         match &own_settlement {
             _ if cancels => {
                 service.cancel_reference(name.party, name.identifying_reference(), self.caller.name()).await?;
-                self.runner.journal.mark_reference_cancelled(name.reference_id()).await?;
+                self.runner.journal.mark_reference_cancelled(name.identifying_note_id()).await?;
             }
             Some(own_settlement) => line_states.record_hold(name.party, own_settlement).await?,
             None => {}
@@ -236,8 +236,8 @@ impl FileSession {
             expires_in: None,
             counterparty_reference: None,
             terms: None,
-            earlier_references: Vec::new(),
-            further: AdditionalReferences::default(),
+            legacy_references: Vec::new(),
+            additional_references: AdditionalReferences::default(),
         };
         let index = saturating::to_usize(line);
         let failure = self.runner.settler.settle(Arc::clone(&self.caller), index, withdrawal).await.err();

@@ -75,8 +75,8 @@ impl FileSession {
 
     /// If the file needs an approval, refuses a line that cannot be queued and would deliver something immediately.
     pub(super) async fn check_no_approval_needed(&self, line: &PlannedLine) -> Result<(), EngineError> {
-        let delivers =
-            line.plan.as_ref().is_ok_and(|plan| !plan.references.is_empty()) && NotDueReason::for_line(line).is_none();
+        let delivers = line.plan.as_ref().is_ok_and(|plan| !plan.consumed_references.is_empty())
+            && NotDueReason::for_line(line).is_none();
         if !self.source_file.needs_approval
             || !delivers
             || (line.may_be_held_or_cancelled && self.is_cancelled(&line.identities).await?)

@@ -44,17 +44,17 @@ impl FileSession {
             day.map(|day| parse_field::<SettlementDate>(field, &day.to_string())).transpose()
         };
         let zone = self.runner.instruction_service.time_zone();
-        let date = match line.queued_terms.due_at_ms.map(LogTime::from_unix_millis) {
+        let date = match line.queueing_options.due_at_ms.map(LogTime::from_unix_millis) {
             Some(instant) => Some(zone.date_at(instant)),
-            None => day("settlement_date", line.queued_terms.settlement_date)?,
+            None => day("settlement_date", line.queueing_options.settlement_date)?,
         };
         Ok(line.merged_optional_fields.from_amendments.fill_missing(FileLineTerms {
             legs: plan.legs.clone(),
             is_issue: matches!(&plan.action, LineAction::Execute(it) if it.action == InstructionAction::Issue),
             common_reference: common_reference(line, plan),
             date,
-            last_settlement_date: day("last_day", line.queued_terms.last_settlement_day)?,
-            priority: line.queued_terms.priority,
+            last_settlement_date: day("last_day", line.queueing_options.last_settlement_day)?,
+            priority: line.queueing_options.priority,
         }))
     }
 
@@ -70,7 +70,7 @@ impl FileSession {
         {
             return Ok(None);
         }
-        if let Some(amendment) = line.superseded_by() {
+        if let Some(amendment) = line.superseding_line() {
             let reason = format!("is amended by line {amendment}, which is not queued");
             return if line.queued_instructions.is_empty() {
                 Err(Problem::bad_request("reference", reason).into())
@@ -133,8 +133,8 @@ impl FileSession {
             // Ignore a hold by the line's own party (index 0), because this line releases it. A counterparty's hold
             // still applies.
             let is_stopped = line.may_be_held_or_cancelled
-                && (journal.is_reference_cancelled(name.reference_id()).await?
-                    || (index > 0 && journal.is_awaiting_release(name.reference_id()).await?));
+                && (journal.is_reference_cancelled(name.identifying_note_id()).await?
+                    || (index > 0 && journal.is_awaiting_release(name.identifying_note_id()).await?));
             // Queue a held line even if its party already has an open offer. Another desk made that offer from its own
             // queue, and holds are shared with other desks only through the queue.
             let is_held_offer = |settlement: &LineSettlement| {
@@ -159,10 +159,10 @@ impl FileSession {
     }
 
     async fn check_queueable(&self, line: &PlannedLine, plan: &LinePlan) -> Result<(), EngineError> {
-        if let Some(other) = line.related_lines.conflicting_line.filter(|_| line.is_contradicted()) {
+        if let Some(other) = line.related_lines.conflicting_line.filter(|_| line.has_unresolved_conflict()) {
             return Err(conflicting_line_error(other));
         }
-        if line.queued_terms.is_amendment && line.merged_optional_fields.from_original_rows.is_none() {
+        if line.queueing_options.is_amendment && line.merged_optional_fields.from_original_rows.is_none() {
             let reason = "is not queued, so there is nothing to amend: send it as a new trade instead of an amendment";
             return Err(Problem::bad_request("reference", reason).into());
         }
@@ -173,7 +173,7 @@ impl FileSession {
             );
         }
         let zone = self.runner.instruction_service.time_zone();
-        if let Some(instant) = line.queued_terms.due_at_ms.map(LogTime::from_unix_millis)
+        if let Some(instant) = line.queueing_options.due_at_ms.map(LogTime::from_unix_millis)
             && instant != zone.start_of_day(zone.date_at(instant))
             && !self.is_time_reached(instant).await
         {

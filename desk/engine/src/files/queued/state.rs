@@ -13,7 +13,7 @@ use crate::model::request::{QueuedAction, QueuedChange};
 impl FileSession {
     /// Adds the instruction's current state to `report`, and returns whether that state is final. `changes` are the
     /// changes that a dry run would make.
-    pub(super) async fn describe_instruction(
+    pub(super) async fn report_instruction_state(
         &self,
         party: Party,
         number: u64,
@@ -24,7 +24,7 @@ impl FileSession {
             .runner
             .instruction_service
             .file_change_processor()
-            .instruction_view_for_report(&self.caller.visibility(), number)
+            .instruction_view_and_is_buyer(&self.caller.visibility(), number)
             .await?;
         let is_final = view.state.is_final();
         report.description.get_or_insert_with(|| view.understood.clone());
@@ -80,7 +80,7 @@ impl FileSession {
     }
 
     /// Adds the unchanged queued instruction to the report of a failed line.
-    pub(super) async fn describe_unchanged_instruction(
+    pub(super) async fn report_unchanged_instruction(
         &self,
         party: Party,
         number: u64,
@@ -90,7 +90,7 @@ impl FileSession {
             .runner
             .instruction_service
             .file_change_processor()
-            .instruction_view_for_report(&self.caller.visibility(), number)
+            .instruction_view_and_is_buyer(&self.caller.visibility(), number)
             .await?;
         let remark = format!("the queued instruction under its reference is {}", view.state.display_name());
         match report.description.is_some() {
@@ -149,7 +149,7 @@ const fn report_status_for_state(state: QueuedState) -> Option<QueuedStatus> {
 
 fn mismatch_reason(FieldDifference { field, ours, theirs }: &FieldDifference, is_purchase: bool) -> UnsettledReason {
     let asset_of = |amount: &str| amount.split_once(' ').map(|(_, asset)| asset.to_owned());
-    UnsettledReason::Mismatch(match (*field, is_purchase) {
+    UnsettledReason::TermsMismatch(match (*field, is_purchase) {
         ("direction", _) => TradeDifference::Direction,
         ("security", true) => TradeDifference::ReceivedAsset,
         ("security", false) => TradeDifference::DeliveredAsset,
@@ -159,7 +159,7 @@ fn mismatch_reason(FieldDifference { field, ours, theirs }: &FieldDifference, is
         ("cash", false) if asset_of(ours) != asset_of(theirs) => TradeDifference::ReceivedAsset,
         ("cash", true) => TradeDifference::DeliveredQuantity,
         ("cash", false) => TradeDifference::ReceivedQuantity,
-        ("settlement_date", _) => TradeDifference::Date,
+        ("settlement_date", _) => TradeDifference::SettlementDate,
         _ => return UnsettledReason::ReferenceMismatch,
     })
 }

@@ -10,9 +10,9 @@ use crate::history::journal::{ClusterIncarnation, HistoryPoint};
 use crate::model::record::SettlementRecord;
 
 /// The page size for searching a party's holdings for an output that the journal's last event created. At most
-/// `PAGES_MAX` pages are read per party.
+/// `OUTPUT_PAGES_PER_PARTY_MAX` pages are read per party.
 const OUTPUTS_PER_PAGE: u32 = 1_000;
-const PAGES_MAX: usize = 100;
+const OUTPUT_PAGES_PER_PARTY_MAX: usize = 100;
 
 /// The result of checking whether the ledger's history contains the history recorded in the journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,7 @@ pub(super) async fn check_continuity(
             LedgerContinuity::ContainsJournalHead
         }
         Some(_) if journal.head.is_none() && is_same_incarnation => LedgerContinuity::ContainsLastJournalEvent,
-        Some(last) => match retains_event(client, last).await? {
+        Some(last) => match ledger_retains_event(client, last).await? {
             Some(true) => LedgerContinuity::ContainsLastJournalEvent,
             _ if journal.is_same_incarnation.is_none() && has_unspent_output(client, last).await? => {
                 LedgerContinuity::ContainsLastJournalEvent
@@ -103,7 +103,7 @@ async fn has_matching_batch(client: &Client, journal_head: &Head, newest: &Head)
 
 /// Whether looking up the event's reference on the ledger finds the same event, with the same log position and time.
 /// Returns `None` if the reference may have been pruned.
-async fn retains_event(client: &Client, record: &SettlementRecord) -> Result<Option<bool>, Problem> {
+async fn ledger_retains_event(client: &Client, record: &SettlementRecord) -> Result<Option<bool>, Problem> {
     let Some((party, reference, given_to)) = record.references.last() else { return Ok(None) };
     let is_readable = || record.parties().into_iter().any(|party| client.can_read_for(&party));
     if !is_readable() {
@@ -124,7 +124,7 @@ async fn retains_event(client: &Client, record: &SettlementRecord) -> Result<Opt
 async fn has_unspent_output(client: &Client, record: &SettlementRecord) -> Result<bool, Problem> {
     for party in record.parties().into_iter().filter(|party| client.can_read_for(party)) {
         let mut after = None;
-        for _ in 0..PAGES_MAX {
+        for _ in 0..OUTPUT_PAGES_PER_PARTY_MAX {
             let page = client.holdings(&party, after.as_ref(), OUTPUTS_PER_PAGE, Consistency::Linearizable).await?;
             let mut origin = page.outputs.iter().map(|output| (output.origin.transaction, output.place.sequence));
             if origin.any(|origin| origin == (record.transaction, record.sequence())) {

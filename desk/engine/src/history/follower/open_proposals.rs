@@ -39,7 +39,7 @@ pub(super) async fn reconcile_open_proposals(
         }) {
             continue;
         }
-        lookups.push(async move { Ok((retained_end_event(client, &record).await?, record)) }.boxed());
+        lookups.push(async move { Ok((fetch_proposal_end_event(client, &record).await?, record)) }.boxed());
     }
     for (end, record) in run_concurrently(lookups).await? {
         match end.filter(|(_, head)| head.batch < next_batch) {
@@ -104,7 +104,7 @@ async fn fetch_open_proposals(
 }
 
 /// Returns the event that ended a proposal, if the ledger still retains the proposal's reference.
-async fn retained_end_event(
+async fn fetch_proposal_end_event(
     client: &Client,
     record: &SettlementRecord,
 ) -> Result<Option<(SettlementEvent, Head)>, Problem> {

@@ -53,7 +53,7 @@ impl LedgerFollower {
         // ledger, unless a loss is already recorded. The party's whole history is then backfilled once its current keys
         // are installed.
         for party in unreadable.into_iter().filter(|party| self.names.is_own_party(party)) {
-            self.names.mark_unfollowed(&party);
+            self.names.mark_read_access_lost(&party);
             if self.journal.credential_lapse_point(party).await.map_err(classify_journal_error)?.is_none() {
                 self.journal
                     .record_credential_lapse(party, HistoryPoint::BEGINNING)
@@ -75,7 +75,7 @@ impl LedgerFollower {
         let (events, mut retained_from) = self.open_retained_events(next.batch, &parties).await?;
         let (next_batch, added) = (next.batch.max(retained_from.batch), &parties - &followed.parties);
         let mut past_events = None;
-        if !self.is_verified() && !added.is_empty() && retained_from.batch < next_batch {
+        if !self.is_continuity_verified() && !added.is_empty() && retained_from.batch < next_batch {
             let (events, beginning) = self.open_retained_events(1, &added).await?;
             (past_events, retained_from) = (Some(events).filter(|_| beginning.batch < next_batch), beginning);
         } else if previous_incarnation.is_none() && retained_from == HistoryPoint::BEGINNING {
@@ -128,7 +128,8 @@ impl LedgerFollower {
             .map(|head| head.batch)
             .or(end.last_event.as_ref().map(|last_journal_event| last_journal_event.batch))
             .unwrap_or_default();
-        let is_continuity_assumed = self.is_continuity_assumed.load(Ordering::Relaxed) && !self.is_verified();
+        let is_continuity_assumed =
+            self.is_continuity_assumed.load(Ordering::Relaxed) && !self.is_continuity_verified();
         followed.head = match (continuity, &end.last_event) {
             (LedgerContinuity::ContainsJournalHead, _) => end.head,
             (LedgerContinuity::ContainsJournalTransactions, last_journal_event) => end.head.map(|head| Head {
@@ -136,7 +137,7 @@ impl LedgerFollower {
                 ..head
             }),
             (LedgerContinuity::ContainsLastJournalEvent, _) => None,
-            (LedgerContinuity::Unverifiable | LedgerContinuity::Diverged, None) if !self.is_verified() => {
+            (LedgerContinuity::Unverifiable | LedgerContinuity::Diverged, None) if !self.is_continuity_verified() => {
                 self.journal.reset().await.map_err(classify_journal_error)?;
                 *followed = FollowedLedger::default();
                 return Ok(HistoryPoint::BEGINNING);
@@ -160,7 +161,7 @@ impl LedgerFollower {
             );
         // Do not treat a reconnection to the same history as a change of incarnation. A newly formed cluster may have
         // had no incarnation id or node keys to compare.
-        let is_uninterrupted = self.is_verified() && continuity == LedgerContinuity::ContainsJournalHead;
+        let is_uninterrupted = self.is_continuity_verified() && continuity == LedgerContinuity::ContainsJournalHead;
         if is_same_incarnation != Some(true) && !is_first_start && !is_uninterrupted {
             self.journal.end_incarnation(point.next_event_position_min()).await.map_err(classify_journal_error)?;
         }
@@ -213,7 +214,7 @@ impl LedgerFollower {
             |parties: &BTreeSet<Party>| parties.iter().filter(|it| !self.names.is_own_party(it)).copied().collect();
         let cause = if next == beginning { GapCause::NewJournal } else { GapCause::Pause };
         let mut gaps = vec![gap(cause, next, retained_from, parties.clone())];
-        gaps.push(match self.is_verified() {
+        gaps.push(match self.is_continuity_verified() {
             // For parties added while the desk is running, record missing history only if they sign externally. A key
             // that the desk has just generated has no history.
             true => gap(GapCause::AddedParty, beginning, next, keyless(&added)),

@@ -50,7 +50,7 @@ pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTim
         }
         _ => Ok(()),
     })?;
-    database.run_blocking(checkpoint).map_err(|fault| DeskFault::file(path, explain_error(&fault)))?;
+    database.run_blocking(checkpoint_wal).map_err(|fault| DeskFault::file(path, explain_error(&fault)))?;
     Ok(database)
 }
 
@@ -64,7 +64,7 @@ fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
         if format_version(&connection)? == 0 {
             in_transaction(&connection, |connection| SCHEMA.migrate(connection, 0))?;
         }
-        checkpoint(&connection)
+        checkpoint_wal(&connection)
     };
     fill().map_err(|fault| DeskFault::file(&new, fault))?;
     // Move aside any write-ahead log left by a deleted journal, because SQLite would apply it to the new journal.
@@ -73,7 +73,7 @@ fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
 }
 
 /// Checkpoints the write-ahead log into the database file, as far as readers in other processes allow.
-pub(super) fn checkpoint(connection: &Connection) -> rusqlite::Result<()> {
+pub(super) fn checkpoint_wal(connection: &Connection) -> rusqlite::Result<()> {
     connection.busy_timeout(Duration::ZERO)?;
     let result = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_counts| Ok(()));
     connection.busy_timeout(LOCK_TIMEOUT).and(result)

@@ -36,7 +36,7 @@ impl ClusterIncarnation {
     /// Returns a short hash of this incarnation. A cursor that does not point to an event includes this hash to
     /// identify its ledger.
     pub(crate) fn short_hash(&self) -> u64 {
-        crate::model::position::hash_to_cursor_tag(&match self.incarnation {
+        crate::model::position::cursor_hash(&match self.incarnation {
             Some(incarnation) => canonical_bytes(&(self.cluster, incarnation)),
             None => canonical_bytes(self),
         })

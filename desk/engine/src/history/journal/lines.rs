@@ -102,7 +102,7 @@ impl Journal {
 
     /// Finds the settlements that belong to one of `party`'s instructions, and returns the references that
     /// `reference_owner` used for them.
-    pub(crate) async fn references_assigned_to(
+    pub(crate) async fn references_assigned_to_instruction(
         &self,
         [party, reference_owner]: [Party; 2],
         instruction: &SettlementReference,

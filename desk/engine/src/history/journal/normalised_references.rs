@@ -84,7 +84,7 @@ mod tests {
         );
         disk.open_database(path).unwrap().lock().execute_batch(&old).unwrap();
         let journal = Journal::open(&disk, path, None).unwrap();
-        journal.set_verified(true);
+        journal.set_continuity_verified(true);
         for plain in ["INV-2", "A B", "C", "Müller"] {
             assert_eq!(journal.parties_using_reference(plain.parse().unwrap()).await.unwrap(), [party], "{plain}");
         }

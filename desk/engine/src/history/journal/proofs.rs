@@ -69,7 +69,7 @@ pub(crate) struct PendingProof {
 }
 
 /// Whether a proof includes a REFUTED or INCONCLUSIVE verdict, which may be superseded later.
-pub(crate) fn is_disputed(ArchivedProof { proof, .. }: &ArchivedProof) -> bool {
+pub(crate) fn has_unproved_verdict(ArchivedProof { proof, .. }: &ArchivedProof) -> bool {
     proof.attestations.iter().any(|(attestation, _)| !attestation.findings.verdict.is_proved())
 }
 
@@ -139,7 +139,7 @@ impl JournalTables<'_> {
             let stored_count =
                 self.connection.prepare_cached(query)?.query_row([to_sql_integer(sequence.get())], |row| row.get(0));
             let mut attestations: Option<u16> = stored_count.optional()?;
-            if attestations > Some(0) && self.proof_at(sequence)?.as_ref().is_some_and(is_disputed) {
+            if attestations > Some(0) && self.proof_at(sequence)?.as_ref().is_some_and(has_unproved_verdict) {
                 attestations = Some(0);
             }
             pending.push(PendingProof { transaction, sequence, batch, attestation_count: attestations });

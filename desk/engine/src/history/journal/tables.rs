@@ -108,7 +108,7 @@ impl JournalTables<'_> {
         let (transaction, mut has_new_gap) = (self.connection.unchecked_transaction()?, false);
         for BatchEvents { head, events } in batches {
             for event in events {
-                has_new_gap |= event.legs.is_empty() && self.record_unknown_proposal(event, head)?;
+                has_new_gap |= event.legs.is_empty() && self.record_gap_for_unknown_proposal(event, head)?;
                 self.add_event(event, head)?;
             }
         }
@@ -129,7 +129,7 @@ impl JournalTables<'_> {
 
     /// Records a [`JournalGap`] for a refund whose proposal the journal may have missed. The refund's event cannot be
     /// stored either, because it does not include the proposal's legs. Returns whether a gap was recorded.
-    fn record_unknown_proposal(&self, refund: &SettlementEvent, head: &Head) -> Result<bool> {
+    fn record_gap_for_unknown_proposal(&self, refund: &SettlementEvent, head: &Head) -> Result<bool> {
         // Ignore refunds after the last import of open proposals, because that import added every proposal of the
         // desk's parties that was still open.
         let query = "SELECT 1 FROM origin WHERE adopted_at >= ?";

@@ -17,7 +17,7 @@ use super::party_keys::public_keys;
 
 /// The subdirectory of the data directory that stores each party's marker secret, which encrypts the party's on-ledger
 /// holds and cancellations.
-pub(super) const SECRETS_DIRECTORY: &str = "marker-secrets";
+pub(super) const MARKER_SECRETS_DIRECTORY: &str = "marker-secrets";
 
 impl NameRegistry {
     /// Returns the secret that encrypts the party's on-ledger holds and cancellations. The secret comes from the party
@@ -34,7 +34,7 @@ impl NameRegistry {
         // Include the cluster id in the file name, because the secret derived from the founding key differs on each
         // ledger.
         let name = format!("{}.{}", party.address(), self.client.cluster().await?.identity.cluster);
-        let path = self.secrets_directory.join(&name);
+        let path = self.marker_secrets_directory.join(&name);
         let saved_secret = keys.marker_secret.get().copied().or_else(|| self.stored_secret(&path));
         let secret = match in_file.and_then(|secret| secret.or(saved_secret)) {
             Some(secret) => secret,
@@ -60,12 +60,12 @@ impl NameRegistry {
         if secret_in_use != secret {
             return Err(marker_secret_error(&format!(
                 "its party file has a different marker secret than this desk has used, which would hide holds and \
-                 cancellations. Set `marker_secret` to the content of {SECRETS_DIRECTORY}/{name} in the data directory"
+                 cancellations. Set `marker_secret` to the content of {MARKER_SECRETS_DIRECTORY}/{name} in the data directory"
             )));
         }
         let store = |()| self.disk.write_text(&path, &(hex::encode(secret) + "\n"));
         if saved_secret.is_none()
-            && let Err(error) = self.disk.create_directory(&self.secrets_directory).and_then(store)
+            && let Err(error) = self.disk.create_directory(&self.marker_secrets_directory).and_then(store)
         {
             tracing::warn!(%error, file = %path.display(), "a copy of the marker secret cannot be stored");
         }

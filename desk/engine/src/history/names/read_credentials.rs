@@ -14,7 +14,7 @@ use crate::base::error::{DeskFault, report_storage_failure};
 impl NameRegistry {
     /// Registers the desk's signers and stored read credentials with the client.
     pub(super) fn register_read_access(&self) -> Result<(), DeskFault> {
-        self.signers.borrow().values().for_each(|signer| self.client.read_for(signer.clone()));
+        self.keys_by_party.borrow().values().for_each(|signer| self.client.read_for(signer.clone()));
         let add_result = self
             .stored_credentials()?
             .into_iter()

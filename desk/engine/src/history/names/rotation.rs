@@ -218,7 +218,7 @@ impl NameRegistry {
 
     /// Records that the journal has stopped receiving the events of one of the desk's parties. The follower calls this
     /// because the client may notice a revoked key before [`Self::refresh_keys`] does.
-    pub(crate) fn mark_unfollowed(&self, party: &Party) {
+    pub(crate) fn mark_read_access_lost(&self, party: &Party) {
         let is_refused = self.client.known_policy(party).is_some() || self.client.is_known_blocked(party);
         if let Some(keys) = self.keys_of(party).filter(|_| is_refused) {
             keys.state().read_access = ReadAccess::Lost;
@@ -226,7 +226,7 @@ impl NameRegistry {
     }
 
     /// Records that the journal has caught up with the events of these parties.
-    pub(crate) fn mark_followed(&self, parties: &BTreeSet<Party>) {
+    pub(crate) fn mark_journal_caught_up(&self, parties: &BTreeSet<Party>) {
         for keys in parties.iter().filter_map(|party| self.keys_of(party)) {
             let mut state = keys.state();
             if state.read_access == ReadAccess::Regained {
@@ -253,7 +253,7 @@ impl NameRegistry {
 
     /// Returns the reasons why keys in an HSM currently cannot sign. Each message names the HSM token.
     pub fn hsm_faults(&self) -> BTreeSet<String> {
-        let parties: Vec<_> = self.signers.borrow().values().cloned().collect();
+        let parties: Vec<_> = self.keys_by_party.borrow().values().cloned().collect();
         parties.iter().flat_map(|keys| keys.hsm_faults(&self.client)).collect()
     }
 
@@ -282,10 +282,10 @@ impl NameRegistry {
     }
 
     pub(crate) fn has_party_files(&self) -> bool {
-        self.signers.borrow().values().any(|keys| keys.state().file.is_some())
+        self.keys_by_party.borrow().values().any(|keys| keys.state().file.is_some())
     }
 
     pub(super) fn keys_of(&self, party: &Party) -> Option<Arc<PartyKeys>> {
-        self.signers.borrow().get(party).cloned()
+        self.keys_by_party.borrow().get(party).cloned()
     }
 }

@@ -142,13 +142,13 @@ struct TransactionEffect {
 #[derive(Debug, Default)]
 pub(super) struct BatchEffects {
     effects_by_log_position: BTreeMap<Sequence, TransactionEffect>,
-    output_count: usize,
+    changed_output_count: usize,
 }
 
 impl BatchEffects {
     /// The number of outputs that were created or consumed.
-    pub(super) const fn output_count(&self) -> usize {
-        self.output_count
+    pub(super) const fn changed_output_count(&self) -> usize {
+        self.changed_output_count
     }
 
     /// Adds the outputs of `parties` that a ledger update created or consumed. Earlier updates must have covered all
@@ -172,7 +172,7 @@ impl BatchEffects {
                 .or_default()
                 .0
                 .add_output(&output.contract, true);
-            self.output_count += 1;
+            self.changed_output_count += 1;
         }
         for consumed_outputs in consumed_outputs {
             let (contract, transaction) = (
@@ -180,7 +180,7 @@ impl BatchEffects {
                 self.transaction_effect_mut(consumed_outputs.spender, time, batch),
             );
             transaction.effects_by_party.entry(contract.holder()).or_default().0.add_output(contract, false);
-            self.output_count += 1;
+            self.changed_output_count += 1;
         }
     }
 

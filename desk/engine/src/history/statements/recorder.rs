@@ -62,7 +62,7 @@ pub(super) struct RecorderStatus {
     /// The last batch that is committed to the movement store.
     pub(super) last_committed_batch: u64,
     /// The parties whose movements are recorded up to `batch`, and whose balances are all known.
-    pub(super) parties: BTreeSet<Party>,
+    pub(super) up_to_date_parties: BTreeSet<Party>,
     /// The error that last interrupted recording. It is cleared when recording makes progress again.
     pub(super) last_error: Option<Problem>,
 }
@@ -93,7 +93,7 @@ struct StreamProgress {
     committed_until: HistoryPoint,
     read_until: HistoryPoint,
     /// The ledger head of the last update that was read from the stream, or `None` if no update awaits a commit.
-    head: Option<Head>,
+    uncommitted_head: Option<Head>,
     uncommitted_effects: BatchEffects,
 }
 
@@ -105,7 +105,7 @@ impl StreamProgress {
             incarnation_hash: incarnation,
             committed_until: next,
             read_until: next,
-            head: None,
+            uncommitted_head: None,
             uncommitted_effects: BatchEffects::default(),
         }
     }
@@ -115,7 +115,7 @@ impl StreamProgress {
             return Err(Problem::new(ProblemKind::DoubtfulAnswer, "an update is older than the one before it"));
         }
         self.uncommitted_effects.add_update(update, self.read_until.sequence, &self.parties);
-        (self.read_until, self.head) = (HistoryPoint::after_head(&update.head), Some(update.head));
+        (self.read_until, self.uncommitted_head) = (HistoryPoint::after_head(&update.head), Some(update.head));
         Ok(())
     }
 }
@@ -147,7 +147,8 @@ impl MovementRecorder {
     pub(super) async fn wait_until_recorded(&self, batch: u64, party: Option<&Party>) {
         self.awaited_batch.send_replace(batch);
         let is_recorded = |recorded: &RecorderStatus| {
-            recorded.last_committed_batch >= batch && party.is_none_or(|party| recorded.parties.contains(party))
+            recorded.last_committed_batch >= batch
+                && party.is_none_or(|party| recorded.up_to_date_parties.contains(party))
         };
         drop(self.status.subscribe().wait_for(is_recorded).await);
     }
@@ -200,7 +201,8 @@ impl MovementRecorder {
             parties_with_unresolved_gap: with_unresolved_gap,
         } = enrol().await?;
         self.status.send_modify(|recorded| {
-            (recorded.last_committed_batch, recorded.parties) = (next.batch - 1, &up_to_date - &with_unresolved_gap);
+            (recorded.last_committed_batch, recorded.up_to_date_parties) =
+                (next.batch - 1, &up_to_date - &with_unresolved_gap);
         });
         let backfill = async {
             for party in with_unresolved_gap {
@@ -282,7 +284,7 @@ impl MovementRecorder {
         loop {
             let (unstored, outputs) = (
                 progress.committed_until.batch..progress.read_until.batch,
-                progress.uncommitted_effects.output_count(),
+                progress.uncommitted_effects.changed_output_count(),
             );
             let commit_due_at = committed_at + if outputs > 0 { COMMIT_INTERVAL } else { PROGRESS_SAVE_INTERVAL };
             let is_needed = unstored.contains(&*awaited_batch.borrow_and_update());
@@ -333,7 +335,7 @@ impl MovementRecorder {
                 true => progress.apply(&update)?,
                 false => progress.read_until = end,
             }
-            if progress.uncommitted_effects.output_count() >= COMMIT_OUTPUTS_MAX
+            if progress.uncommitted_effects.changed_output_count() >= COMMIT_OUTPUTS_MAX
                 || progress.read_until.batch >= end.batch
             {
                 self.commit(&mut progress).await?;
@@ -407,7 +409,8 @@ impl MovementRecorder {
             Ok(()) | Err(_) => {}
         }
         let (mode, parties, next) = (progress.mode, Arc::clone(&progress.parties), progress.read_until);
-        let (checkpoint, gaps) = (progress.head.take().zip(Some(progress.incarnation_hash)), self.journal.gaps());
+        let (checkpoint, gaps) =
+            (progress.uncommitted_head.take().zip(Some(progress.incarnation_hash)), self.journal.gaps());
         let store_write = self.store.run(move |tables| {
             let postings = effects.into_postings(&gaps);
             tables.add_postings(&postings)?;
@@ -448,7 +451,7 @@ impl MovementRecorder {
         self.store
             .run(move |tables| tables.resolve_gap(&party, HistoryBoundary(head.log_time, head.size), held))
             .await?;
-        self.status.send_modify(|recorded| _ = recorded.parties.insert(party));
+        self.status.send_modify(|recorded| _ = recorded.up_to_date_parties.insert(party));
         Ok(())
     }
 

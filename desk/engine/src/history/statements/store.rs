@@ -213,7 +213,7 @@ impl MovementTables<'_> {
     }
 
     /// Whether the store can determine a party's balances after `batch`.
-    pub(super) fn has_balances_after(&self, party: &Party, batch: u64) -> Result<bool> {
+    pub(super) fn knows_balances_after_batch(&self, party: &Party, batch: u64) -> Result<bool> {
         let query = "SELECT coalesce(behind, next) FROM parties, progress WHERE party = ?";
         let hides =
             |gap: &MovementGap| gap.from.batch <= batch && (gap.net_change.is_none() || batch + 1 < gap.until.batch);

@@ -45,14 +45,14 @@ pub(in crate::instructions) struct SettlementAttempt {
 }
 
 impl InstructionBook {
-    pub(in crate::instructions) fn has_work(&self) -> bool {
+    pub(in crate::instructions) fn has_scheduling_work(&self) -> bool {
         self.attempts_in_flight < ATTEMPTS_IN_FLIGHT_MAX
-            && (self.queues.has_changed() || !self.instructions_awaiting_offer_withdrawal.is_empty())
+            && (self.funding_queues.has_scheduling_work() || !self.instructions_awaiting_offer_withdrawal.is_empty())
     }
 
     /// Whether work is in progress that may soon fund an unfunded instruction.
     pub(in crate::instructions) fn is_busy(&self) -> bool {
-        self.attempts_in_flight > 0 || self.has_work() || self.queues.funds.has_pending_reads()
+        self.attempts_in_flight > 0 || self.has_scheduling_work() || self.funding_queues.funds.has_pending_reads()
     }
 
     /// Starts the pending offer withdrawals, and a settlement attempt for each instruction that is ready and funded.
@@ -69,7 +69,7 @@ impl InstructionBook {
                 AttemptOperation::WithdrawOffer(offer),
             ));
         }
-        let plan = self.queues.plan_attempts(ATTEMPTS_IN_FLIGHT_MAX.saturating_sub(self.attempts_in_flight));
+        let plan = self.funding_queues.plan_attempts(ATTEMPTS_IN_FLIGHT_MAX.saturating_sub(self.attempts_in_flight));
         self.stale_instruction_numbers.extend(plan.unfunded_settlements.iter().map(|(_, number)| number));
         for ((_, number), needs) in plan.funded_settlements {
             let work = self.next_operation(number).expect("only what can be tried is in the queues");
@@ -109,7 +109,7 @@ impl InstructionBook {
     /// transactions have a final outcome, and the committed transactions have been applied.
     pub(in crate::instructions) fn end_attempt(&mut self, attempt: SettlementAttempt, failure: Option<&str>) {
         self.attempts_in_flight = self.attempts_in_flight.checked_sub(1).expect("every attempt that ends has begun");
-        attempt.reserved_funds.into_iter().for_each(|need| self.queues.funds.release(need));
+        attempt.reserved_funds.into_iter().for_each(|need| self.funding_queues.funds.release(need));
         for entry in &attempt.instructions {
             if let Some(open) = self.mark_stale(entry.serial_number) {
                 (open.attempt_in_flight, open.last_attempt_error) = (None, failure.map(str::to_owned));

@@ -7,7 +7,7 @@ use ledger::{LogTime, NoteId, Party, SettlementReference};
 use super::InstructionBook;
 use crate::instructions::entry::{Actor, QueuedInstruction};
 use crate::model::control::{ApprovalStatus, ControlChain};
-use crate::settle::gate::Cancellation;
+use crate::settle::stop_enforcer::Cancellation;
 
 impl InstructionBook {
     /// Merges the holds, approvals and cancellations recorded on the ledger (`chains`) into an open instruction.
@@ -53,13 +53,13 @@ impl InstructionBook {
         actor: &str,
     ) {
         for (party, reference) in references {
-            let revision = Some(self.settlement_gate.new_revision_id());
+            let revision = Some(self.stop_enforcer.new_revision_id());
             self.add_cancellation(Cancellation { party, reference, cancelled_by: actor.to_owned(), revision });
         }
     }
 
     pub(in crate::instructions) fn add_cancellation(&mut self, cancellation: Cancellation) {
-        self.settlement_gate
+        self.stop_enforcer
             .lock_reference_states()
             .pending_cancellations
             .insert(cancellation.reference_id(), cancellation);
@@ -75,7 +75,7 @@ impl InstructionBook {
                 .get(reference)
                 .and_then(|number| self.open_instructions.get(number));
             open.is_some_and(|open| open.instruction.has_unpublished_controls())
-                || self.settlement_gate.lock_reference_states().pending_cancellations.contains_key(reference)
+                || self.stop_enforcer.lock_reference_states().pending_cancellations.contains_key(reference)
         })
     }
 
@@ -95,11 +95,11 @@ impl InstructionBook {
 
     /// Adds the amounts that all open instructions deliver to the daily totals, which are checked against the approval
     /// thresholds.
-    pub(in crate::instructions) fn reserve_deliveries(&self) {
-        let rules = self.settlement_gate.rules();
+    pub(in crate::instructions) fn reserve_in_daily_totals(&self) {
+        let rules = self.stop_enforcer.rules();
         self.open_instructions
             .values()
             .flat_map(|open| open.instruction.maximum_deliveries())
-            .for_each(|it| _ = self.settlement_gate.daily_totals.reserve_and_check_threshold_exceeded(&rules, it));
+            .for_each(|it| _ = self.stop_enforcer.daily_totals.reserve_and_check_threshold_exceeded(&rules, it));
     }
 }

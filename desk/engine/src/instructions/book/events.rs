@@ -20,7 +20,7 @@ impl InstructionBook {
         if record.event_kind != EventKind::Proposed && !is_injected(InjectedBug::IncomingFundsUnnoticed) {
             let is_refund = record.status() != SettlementStatus::Settled;
             record.legs.iter().for_each(|leg| {
-                self.queues.funds.mark_stale((if is_refund { leg.payer } else { leg.receiver }, leg.asset))
+                self.funding_queues.funds.mark_stale((if is_refund { leg.payer } else { leg.receiver }, leg.asset))
             });
         }
         self.record_incoming_funds(record);
@@ -61,7 +61,7 @@ impl InstructionBook {
         // Also recognise the proposal by its terms id, because an amendment may have changed the instruction's legs
         // since.
         let is_proposal = open.instruction.matches_direct_proposal(record)
-            || (open.proposed_terms.is_some() && open.proposed_terms == record.terms_id);
+            || (open.direct_proposal_terms_id.is_some() && open.direct_proposal_terms_id == record.terms_id);
         if let Some(terms) = record.terms_id.filter(|_| is_settled || is_proposal) {
             if open
                 .offer_statuses_by_terms
@@ -72,11 +72,11 @@ impl InstructionBook {
             }
             let is_open = !is_settled && has_funds_locked_by(record, &open.instruction.party());
             open.offer_statuses_by_terms.insert(terms, (record.journal_position, is_open));
-            open.instruction.is_offered = open.open_offers().count() > 0;
+            open.instruction.has_open_offer = open.open_offers().count() > 0;
             self.stale_instruction_numbers.insert(number);
             if is_open {
                 // Treat the proposal as an offer, so that a hold or cancellation withdraws it.
-                open.proposed_terms = Some(terms);
+                open.direct_proposal_terms_id = Some(terms);
                 return;
             }
         }
@@ -109,7 +109,7 @@ impl InstructionBook {
         let (position, is_netted) = (JournalCursor::from_record(record).to_string(), open.is_being_netted());
         let settled_outcome =
             QueuedOutcome::Settled { transaction, journal_cursor: position, legs: record.legs.clone(), is_netted };
-        match open.instruction.is_offered {
+        match open.instruction.has_open_offer {
             true => self
                 .mark_stale(number)
                 .into_iter()
@@ -139,7 +139,7 @@ impl InstructionBook {
         if !numbers.any(|number| {
             self.open_instructions.get(number).is_some_and(|open| open.instruction.state == QueuedState::LackingFunds)
         }) {
-            self.queues.record_incoming_funds(&(leg.receiver, leg.asset));
+            self.funding_queues.record_incoming_funds(&(leg.receiver, leg.asset));
         }
     }
 
@@ -176,7 +176,7 @@ impl InstructionBook {
         open.offer_statuses_by_terms
             .insert(terms, (record.journal_position, has_funds_locked_by(record, &open.instruction.party())));
         let is_offered = open.open_offers().count() > 0;
-        if is_offered == open.instruction.is_offered {
+        if is_offered == open.instruction.has_open_offer {
             return;
         }
         let is_own_withdrawal =
@@ -195,7 +195,7 @@ impl InstructionBook {
                 ),
             ),
         };
-        self.edit(number, DESK_ACTOR, description, |entry| entry.is_offered = is_offered);
+        self.edit(number, DESK_ACTOR, description, |entry| entry.has_open_offer = is_offered);
         suspension.into_iter().for_each(|reason| self.suspend(number, reason));
     }
 }

@@ -36,17 +36,17 @@ impl InstructionBook {
                 self.open_instructions.get(&rank.1).map(|open| open.instruction.details.legs()).unwrap_or_default();
             legs.iter().map(|leg| (leg.receiver, leg.asset)).collect()
         };
-        let found = self.queues.select_for_netting(credited_accounts);
-        self.queues.consume_netting_triggers(&found);
+        let found = self.funding_queues.select_for_netting(credited_accounts);
+        self.funding_queues.consume_netting_triggers(&found);
         let is_own = |leg: &Leg| leg.payer != leg.receiver && self.names.can_act_for(&leg.receiver) && can_reserve(leg);
         let candidates = found.ranks.iter().filter_map(|rank| self.netting_candidate(*rank));
         let candidates: Vec<_> = candidates.filter(|it| it.trade.is_some() && it.legs.iter().all(is_own)).collect();
         let mut accounts = BTreeMap::<Account, AccountFunds>::new();
         for account in candidates.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)) {
             accounts.entry(account).or_insert_with(|| AccountFunds {
-                free_balance: self.queues.funds.free_balance(&account).unwrap_or_default(),
+                free_balance: self.funding_queues.funds.free_balance(&account).unwrap_or_default(),
                 reservation_holder_and_remainder: self
-                    .queues
+                    .funding_queues
                     .reservation_holder_and_remainder(&account)
                     .and_then(|(rank, left)| Some((self.netting_candidate(rank)?, left))),
             });
@@ -55,13 +55,13 @@ impl InstructionBook {
             candidates,
             accounts,
             now: self.now,
-            is_gross_settlement_paused: self.queues.is_gross_settlement_paused(),
+            is_gross_settlement_paused: self.funding_queues.is_gross_settlement_paused(),
         }
     }
 
     fn netting_candidate(&self, rank: QueueRank) -> Option<NettingCandidate> {
         let OpenInstruction { instruction: entry, .. } =
-            self.open_instructions.get(&rank.1).filter(|open| open.rank == Some(rank))?;
+            self.open_instructions.get(&rank.1).filter(|open| open.queue_rank == Some(rank))?;
         let (legs, trade) = match self.next_operation(rank.1)? {
             AttemptOperation::PayOrIssue(_, reference, LedgerAction::Pay(leg)) => {
                 (vec![leg], Some(NettedTrade::payment(leg, reference)))
@@ -88,12 +88,13 @@ impl InstructionBook {
         let is_same =
             |chosen: &NettingCandidate| self.netting_candidate(chosen.rank).is_some_and(|it| it.trade == chosen.trade);
         let needs: Vec<FundingNeed> = net_debits(set.iter());
-        let is_covered = |need: &FundingNeed| self.queues.funds.free_balance(&need.account) >= Some(need.quantity);
+        let is_covered =
+            |need: &FundingNeed| self.funding_queues.funds.free_balance(&need.account) >= Some(need.quantity);
         if !set.iter().all(is_same) || !needs.iter().all(is_covered) {
-            self.queues.mark_for_netting(set.iter().map(|it| it.rank));
+            self.funding_queues.mark_for_netting(set.iter().map(|it| it.rank));
             return None;
         }
-        needs.iter().for_each(|need| self.queues.funds.reserve(*need));
+        needs.iter().for_each(|need| self.funding_queues.funds.reserve(*need));
         let numbers: Vec<u64> = set.iter().flat_map(|it| self.instructions_settling_together(it.rank.1)).collect();
         for number in &numbers {
             if self.open_instructions.get(number).is_some_and(|open| !open.was_just_chosen_for_netting()) {

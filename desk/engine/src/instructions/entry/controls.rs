@@ -16,7 +16,7 @@ use crate::model::control::{
 
 /// The maximum number of authors (access tokens that submitted or amended an instruction) that are shared with other
 /// desks. The most recent authors are included. The limit bounds the size of the on-ledger record.
-const SHARED_AUTHORS_MAX: usize = 64;
+const PUBLISHED_AUTHORS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(in crate::instructions) struct InstructionControls {
@@ -191,7 +191,7 @@ impl QueuedInstruction {
             self.place_hold(Actor { name, hold_privilege: level_of(name), source: *source }, now);
         }
         let mut with_priorities = (1..=9).map(|priority| InstructionDetails { priority, ..self.details.clone() });
-        if self.version > 1 && !with_priorities.any(|details| details.digest() == self.original_digest) {
+        if self.version > 1 && !with_priorities.any(|details| details.digest() == self.original_details_digest) {
             self.restrict_to_amended_terms(None, now);
         } else {
             self.restrict_to_initial_terms(now);
@@ -241,7 +241,7 @@ impl QueuedInstruction {
 
     fn restrict_to_current_terms(&mut self, amendments: u32, now: LogTime) {
         let authors =
-            self.author_token_names[self.author_token_names.len().saturating_sub(SHARED_AUTHORS_MAX)..].to_vec();
+            self.author_token_names[self.author_token_names.len().saturating_sub(PUBLISHED_AUTHORS_MAX)..].to_vec();
         let terms = PermittedTerms {
             amendment_count: amendments,
             digest: self.terms_digest(),

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gridlock::{Gridlock, Movement, SearchBudget, WeightedTrade};
+use gridlock::{Gridlock, SearchBudget, TradeLeg, WeightedTrade};
 use ledger::{AssetType, Leg, Party};
 use tokio::time::Instant;
 
@@ -22,11 +22,11 @@ use crate::instructions::funds::{Account, FundingNeed};
 use crate::instructions::queues::QueueRank;
 
 /// A solver budget that allows only gross settlement and other steps that need no search.
-const NO_SEARCH_BUDGET: SearchBudget = SearchBudget { steps_max: 0, trades_max: usize::MAX };
+const NO_SEARCH_BUDGET: SearchBudget = SearchBudget { steps_max: 0, selected_trades_max: usize::MAX };
 
 /// The largest ratio between two candidate weights that the solver can handle together. Beyond it, the smaller weight
 /// is lost in the solver's numerical tolerances.
-const WEIGHT_TIER_RATIO: u64 = 1 << 16;
+const SOLVER_WEIGHT_RATIO_MAX: u64 = 1 << 16;
 
 #[derive(Debug)]
 pub(super) struct NettingRules {
@@ -170,8 +170,10 @@ impl<'a> NettingSetChooser<'a> {
             set.iter()
                 .flat_map(|it| &it.legs)
                 .for_each(|leg| *incoming.entry((leg.receiver, leg.asset)).or_default() += units(leg));
-            let balance_max =
-                |account| self.remaining_funds(&account)[0] + incoming.get(&account).copied().unwrap_or_default();
+            let balance_max = |account| {
+                self.remaining_total_and_unreserved_funds(&account)[0]
+                    + incoming.get(&account).copied().unwrap_or_default()
+            };
             set.retain(|it| it.legs.iter().all(|leg| units(leg) <= balance_max((leg.payer, leg.asset))));
             if set.len() == before {
                 return set;
@@ -186,8 +188,10 @@ impl<'a> NettingSetChooser<'a> {
         self.weights = CandidateWeights::for_component(&component, &self.rules.unit_values, self.input.now);
         let heaviest = component.iter().map(|it| self.weights.weight_of(it)).max().unwrap_or_default();
         let (heavy, light): (CandidateSet<'a>, CandidateSet<'a>) =
-            component.iter().partition(|it| self.weights.weight_of(it) > heaviest / WEIGHT_TIER_RATIO);
-        let is_covered = |need: &FundingNeed| need.quantity.unsigned_abs() <= self.remaining_funds(&need.account)[0];
+            component.iter().partition(|it| self.weights.weight_of(it) > heaviest / SOLVER_WEIGHT_RATIO_MAX);
+        let is_covered = |need: &FundingNeed| {
+            need.quantity.unsigned_abs() <= self.remaining_total_and_unreserved_funds(&need.account)[0]
+        };
         if !light.is_empty() && net_debits(heavy.iter().copied()).iter().all(is_covered) {
             let sets = self.choose_sets(&heavy);
             if sets.iter().map(Vec::len).sum::<usize>() == heavy.len() {
@@ -200,8 +204,10 @@ impl<'a> NettingSetChooser<'a> {
     fn choose_sets(&self, component: &[&'a NettingCandidate]) -> Vec<CandidateSet<'a>> {
         let mut sets = self.resolve_gridlock(component, ReservedFundsPolicy::Usable);
         sets.retain(|set| self.respects_reservations(set));
-        let mut funds =
-            component.iter().flat_map(|it| &it.legs).map(|leg| self.remaining_funds(&(leg.payer, leg.asset)));
+        let mut funds = component
+            .iter()
+            .flat_map(|it| &it.legs)
+            .map(|leg| self.remaining_total_and_unreserved_funds(&(leg.payer, leg.asset)));
         let has_reservations = funds.any(|[free, unreserved]| unreserved < free);
         if sets.is_empty() && has_reservations {
             self.resolve_gridlock(component, ReservedFundsPolicy::Protected)
@@ -244,7 +250,7 @@ impl<'a> NettingSetChooser<'a> {
 
     /// Returns an account's remaining funds after the netting sets chosen so far. The first value includes reserved
     /// funds, and the second excludes them.
-    fn remaining_funds(&self, account: &Account) -> [u128; 2] {
+    fn remaining_total_and_unreserved_funds(&self, account: &Account) -> [u128; 2] {
         let Some(held) = self.input.accounts.get(account) else { return [0; 2] };
         let spent = self.debits_by_account.get(account).copied().unwrap_or_default();
         [
@@ -272,7 +278,7 @@ impl<'a> NettingSetChooser<'a> {
                         && has_cycle(&self.build_gridlock(part, ReservedFundsPolicy::Usable)))
             };
             net_debits(part.iter().copied()).iter().all(|FundingNeed { account, quantity }| {
-                quantity.unsigned_abs() <= self.remaining_funds(account)[1]
+                quantity.unsigned_abs() <= self.remaining_total_and_unreserved_funds(account)[1]
                     || self.reservation_holder(account).is_none_or(is_outweighed)
             })
         })
@@ -288,13 +294,13 @@ impl<'a> NettingSetChooser<'a> {
                 let [from, to] = [leg.payer, leg.receiver].map(|party| {
                     *account_indexes.entry((party, leg.asset)).or_insert_with_key(|account| {
                         gridlock.account_balances.push(
-                            self.remaining_funds(account)
+                            self.remaining_total_and_unreserved_funds(account)
                                 [usize::from(reserved_funds == ReservedFundsPolicy::Protected)],
                         );
                         gridlock.account_balances.len() - 1
                     })
                 });
-                legs.push(Movement {
+                legs.push(TradeLeg {
                     payer_account: from,
                     receiver_account: to,
                     amount: leg.quantity.minor_units().unsigned_abs(),
@@ -303,8 +309,8 @@ impl<'a> NettingSetChooser<'a> {
                 if reserved_funds == ReservedFundsPolicy::Protected
                     && self.reservation_holder(&account).is_some_and(|it| it.rank == candidate.rank)
                 {
-                    let [free, unreserved] = self.remaining_funds(&account);
-                    legs.push(Movement {
+                    let [free, unreserved] = self.remaining_total_and_unreserved_funds(&account);
+                    legs.push(TradeLeg {
                         payer_account: gridlock.account_balances.len(),
                         receiver_account: from,
                         amount: free - unreserved,

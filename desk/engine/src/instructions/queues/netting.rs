@@ -23,10 +23,10 @@ const TRIGGERS_PER_RUN_MAX: usize = 256;
 const SETTLEMENTS_PER_QUEUE_SAMPLE_MAX: usize = 16;
 /// If at least this number of settlements was enqueued since the last scheduling step, netting runs before gross
 /// settlement.
-const NEW_SETTLEMENTS_NETTING_THRESHOLD: usize = 16;
+const NEW_SETTLEMENTS_TO_NET_FIRST_MIN: usize = 16;
 /// Incoming funds pause gross settlement for netting only if at least this number of settlements is unfunded. With
 /// fewer, gross settlement cannot take the funds that a netting cycle needs.
-const COMPETING_SETTLEMENTS_MIN: usize = 3;
+const UNFUNDED_SETTLEMENTS_TO_PAUSE_GROSS_MIN: usize = 3;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum GrossSettlementState {
@@ -52,7 +52,7 @@ pub(super) struct NettingTriggers {
     /// When new funds last arrived during the current pause of gross settlement.
     funds_last_received_at: Option<Instant>,
     /// Until this time, new funds do not pause gross settlement.
-    funding_ignored_until: Option<Instant>,
+    no_pause_on_funding_until: Option<Instant>,
     /// The queue position from which the next netting run samples long queues. It continues where the previous run
     /// stopped.
     sample_cursor: QueueRank,
@@ -71,7 +71,7 @@ impl NettingTriggers {
 
     /// Updates the pause state at the start of a scheduling step, and returns whether gross settlement may run now.
     pub(super) fn begin_scheduling_step(&mut self) -> bool {
-        let is_batch = std::mem::take(&mut self.enqueued_count) >= NEW_SETTLEMENTS_NETTING_THRESHOLD;
+        let is_batch = std::mem::take(&mut self.enqueued_count) >= NEW_SETTLEMENTS_TO_NET_FIRST_MIN;
         self.has_new_balances = false;
         self.gross_state = match self.gross_state {
             GrossSettlementState::Paused => GrossSettlementState::Paused,
@@ -105,9 +105,9 @@ impl FundingQueues {
     pub(in crate::instructions) fn record_incoming_funds(&mut self, account: &Account) {
         let (now, unfunded) =
             (Instant::now(), self.waiting_settlements.len() - self.settlements_awaiting_balance_read.len());
-        if unfunded >= COMPETING_SETTLEMENTS_MIN
+        if unfunded >= UNFUNDED_SETTLEMENTS_TO_PAUSE_GROSS_MIN
             && self.queue(account).is_some()
-            && self.netting_triggers.funding_ignored_until <= Some(now)
+            && self.netting_triggers.no_pause_on_funding_until <= Some(now)
         {
             self.pause_gross_settlement();
             self.netting_triggers.funds_last_received_at = self.is_gross_settlement_paused().then_some(now);
@@ -120,8 +120,8 @@ impl FundingQueues {
 
     /// Stops new funds from pausing gross settlement until `time`, so that a stream of payments cannot delay it
     /// repeatedly for no benefit.
-    pub(in crate::instructions) const fn ignore_funding_until(&mut self, time: Instant) {
-        self.netting_triggers.funding_ignored_until = Some(time);
+    pub(in crate::instructions) const fn suppress_pause_on_funding_until(&mut self, time: Instant) {
+        self.netting_triggers.no_pause_on_funding_until = Some(time);
     }
 
     /// Whether netting has new work to examine.
@@ -157,7 +157,10 @@ impl FundingQueues {
         account: &Account,
     ) -> Option<(QueueRank, i128)> {
         let holder = self.queue(account).and_then(|queue| Some(queue.reservation_holder_and_remainder?.0));
-        Some((holder.into_iter().chain(self.first_earmark(account)).min()?, self.usable_funds(account, LAST_RANK)))
+        Some((
+            holder.into_iter().chain(self.first_earmark_holder(account)).min()?,
+            self.usable_funds(account, LAST_RANK),
+        ))
     }
 
     /// Selects unfunded settlements for netting, in queue order. While gross settlement is paused, settlements that may

@@ -36,7 +36,7 @@ impl Reconciler {
             found.buffered(CONCURRENT_LOOKUPS_MAX).try_collect().await.map_err(|problem: Problem| problem)?;
         if !found.is_empty() {
             // Refresh the date from the ledger. A failure can be ignored, because the scheduler retries.
-            drop(self.dependencies.calendar.refresh().await);
+            drop(self.dependencies.calendar.refresh_today().await);
         }
         let start_of_today = self.dependencies.calendar.zone().start_of_day(self.dependencies.calendar.today());
         let sums = self
@@ -74,7 +74,7 @@ impl Reconciler {
                 // Discard the match if it was with an offer or its settlement was rolled back. Offers are matched again
                 // as they are read from the journal.
                 entry.matched_side.take_if(|(side, _)| was_settled || matches!(side, SideId::Offer(_)));
-                entry.is_offered &= offered.is_some();
+                entry.has_open_offer &= offered.is_some();
                 entry.state = if was_settled { QueuedState::OnHold } else { entry.state };
                 entry.migrate_controls(level_of, book.now);
                 entry.controls.violation_description.take_if(|_| was_settled);
@@ -88,7 +88,7 @@ impl Reconciler {
                 }
                 records.push((number, used, offered));
             }
-            book.reserve_deliveries();
+            book.reserve_in_daily_totals();
             for (number, used, offered) in records {
                 offered.iter().for_each(|record| book.apply_event(record));
                 used.iter().for_each(|record| book.apply_reference_use(number, record));

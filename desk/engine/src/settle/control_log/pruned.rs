@@ -18,7 +18,7 @@ use crate::model::marker::marker_reference;
 
 /// How many sequence numbers the desk probes on the ledger when it searches for the next hold or cancellation record
 /// (control marker) after a pruned record.
-const SKIPPED_MARKERS_MAX: u64 = 64;
+const PROBED_MARKER_NUMBERS_MAX: u64 = 64;
 /// The upper bound when searching for the sequence number of a control marker (an on-ledger record of a hold or
 /// cancellation). At one hold per second, a reference would take twelve days to reach this bound.
 const MARKER_NUMBER_MAX: u64 = 1 << 20;
@@ -90,7 +90,11 @@ impl ControlLog {
                 .await;
             status.map(|status| status.found.map(|_| number))
         };
-        Ok(try_join_all((missing + 1..=missing + SKIPPED_MARKERS_MAX).map(probe)).await?.into_iter().flatten().next())
+        Ok(try_join_all((missing + 1..=missing + PROBED_MARKER_NUMBERS_MAX).map(probe))
+            .await?
+            .into_iter()
+            .flatten()
+            .next())
     }
 
     /// Indexes the party's control markers (records of holds and cancellations) that the journal has received since the

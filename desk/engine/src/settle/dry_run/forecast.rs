@@ -36,7 +36,7 @@ pub(super) struct DryRunForecast {
 struct PredictedSwap {
     legs: Vec<Leg>,
     /// The legs whose funds are locked in an allocation, as `(leg index, whether the allocation is unexpired)`.
-    locked_legs_with_validity: Vec<(u16, bool)>,
+    locked_leg_indexes_and_is_unexpired: Vec<(u16, bool)>,
     /// The event that would close the swap (settlement, rejection or withdrawal), and the index of the instruction that
     /// causes it. `None` while the swap would stay open.
     closing_event_and_instruction_index: Option<(EventKind, usize)>,
@@ -81,8 +81,8 @@ impl DryRunForecast {
                 let step = self.predict_effect(desk, party, index, &action, proposal)?;
                 request.caller.check_may_deliver(&party, &step.legs)?;
                 if let LedgerAction::Swap(swap) = &action {
-                    swap.check_limits(&*request.caller)?;
-                    desk.strategies.check_swaps_supported(swap.assets())?;
+                    swap.check_delivery_limits(&*request.caller)?;
+                    desk.strategies.check_swaps_supported(swap.delivered_assets())?;
                 }
                 let view = self.apply_effect(desk, party, step, Some(&reference)).await?;
                 if let LedgerAction::Swap(swap) = &action {
@@ -201,7 +201,7 @@ impl DryRunForecast {
                     terms.id(),
                     PredictedSwap {
                         legs: legs.clone(),
-                        locked_legs_with_validity: locked,
+                        locked_leg_indexes_and_is_unexpired: locked,
                         closing_event_and_instruction_index: None,
                     },
                 ));
@@ -218,7 +218,7 @@ impl DryRunForecast {
                 let (kind, legs) = (EventKind::Settled, swap.terms.legs.clone());
                 let settled_swap = PredictedSwap {
                     legs: legs.clone(),
-                    locked_legs_with_validity: vec![],
+                    locked_leg_indexes_and_is_unexpired: vec![],
                     closing_event_and_instruction_index: Some((kind, index)),
                 };
                 let (paid, received) = (legs.clone(), legs.iter().map(|leg| (leg.receiver, *leg)).collect());
@@ -268,7 +268,7 @@ impl DryRunForecast {
                 check_proposal_open(&record, party)?;
                 let locked = record.allocations.iter().map(|(_, locked)| (locked.leg, now < locked.expires_at));
                 Ok(PredictedSwap {
-                    locked_legs_with_validity: locked.collect(),
+                    locked_leg_indexes_and_is_unexpired: locked.collect(),
                     legs: record.legs,
                     closing_event_and_instruction_index: None,
                 })
@@ -353,12 +353,13 @@ impl PredictedSwap {
 
     fn accept(self, party: Party, terms: TermsId, index: usize) -> Result<PredictedEffect, EngineError> {
         let mut paid = Vec::new();
-        for (number, leg) in
-            (0..).zip(&self.legs).filter(|(number, _)| !self.locked_legs_with_validity.contains(&(*number, true)))
+        for (number, leg) in (0..)
+            .zip(&self.legs)
+            .filter(|(number, _)| !self.locked_leg_indexes_and_is_unexpired.contains(&(*number, true)))
         {
             if leg.payer == party {
                 paid.push(*leg);
-            } else if self.locked_legs_with_validity.contains(&(number, false)) {
+            } else if self.locked_leg_indexes_and_is_unexpired.contains(&(number, false)) {
                 return Err(EngineError::ProposalEnded(format!("the proposal with terms {terms} has expired")));
             } else {
                 return Err(Unsettled::Unfunded { leg: number, payer: leg.payer }.into());
@@ -380,7 +381,7 @@ impl PredictedSwap {
         index: usize,
     ) -> Result<PredictedEffect, EngineError> {
         let (mut locked, mut received) = (Vec::new(), Vec::new());
-        for (number, can_settle) in self.locked_legs_with_validity {
+        for (number, can_settle) in self.locked_leg_indexes_and_is_unexpired {
             match self.legs.get(usize::from(number)).filter(|leg| kind == EventKind::Rejected || leg.payer == party) {
                 Some(leg) => received.push((leg.payer, *leg)),
                 None => locked.push((number, can_settle)),
@@ -397,7 +398,7 @@ impl PredictedSwap {
             terms,
             Self {
                 legs: self.legs.clone(),
-                locked_legs_with_validity: locked,
+                locked_leg_indexes_and_is_unexpired: locked,
                 closing_event_and_instruction_index: end,
             },
         ));

@@ -47,7 +47,9 @@ impl Committer {
             }
             // After a conflict, look up the swap on the ledger, because another desk may have executed it and consumed
             // the funds.
-            Err(error) if error.is_conflict() => Box::pin(self.find_swap_on_ledger(names, swap)).await?.ok_or(error),
+            Err(error) if error.is_ledger_state_conflict() => {
+                Box::pin(self.find_swap_on_ledger(names, swap)).await?.ok_or(error)
+            }
             Err(error) => Err(error),
         }
     }
@@ -60,8 +62,8 @@ impl Committer {
         signers: &[Arc<dyn Signer>; 2],
         swap: &DeskSwap,
     ) -> Result<(), EngineError> {
-        swap.check_limits(caller)?;
-        let joint = self.strategies.get_or_open_swap_settler(signers, swap.assets()).await?;
+        swap.check_delivery_limits(caller)?;
+        let joint = self.strategies.get_or_open_swap_settler(signers, swap.delivered_assets()).await?;
         match joint.settle(swap.terms.clone(), swap.references.clone()).await {
             Ok(settled) => {
                 self.wait_until_journalled(settled.batch, settled.kept).await;

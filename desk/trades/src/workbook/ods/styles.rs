@@ -7,7 +7,7 @@ use crate::fault::UnreadableFile;
 use crate::number;
 use crate::workbook::archive::XmlItem::{Close, Open, Text};
 use crate::workbook::archive::{XmlAttributes, XmlItem};
-use crate::workbook::format::{CODE_BYTES_MAX, NumberFormat};
+use crate::workbook::format::{FORMAT_CODE_BYTES_MAX, NumberFormat};
 use crate::workbook::styles::check_style_and_format_counts;
 use crate::workbook::too_large_error;
 
@@ -79,7 +79,7 @@ impl OdsStyles {
         if self
             .current_style
             .as_ref()
-            .is_some_and(|style| style.conditional_sections.len() + style.format_code.len() > 4 * CODE_BYTES_MAX)
+            .is_some_and(|style| style.conditional_sections.len() + style.format_code.len() > 4 * FORMAT_CODE_BYTES_MAX)
         {
             return Err(too_large_error("a number format is too long"));
         }

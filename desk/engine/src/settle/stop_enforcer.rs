@@ -29,7 +29,7 @@ use crate::model::instruction::AdditionalReferences;
 /// its reference is queued, on hold or cancelled. This type has its own locks, so that a payment never waits for the
 /// instruction queue's lock.
 #[derive(Debug)]
-pub(crate) struct SettlementGate {
+pub(crate) struct SettlementStopEnforcer {
     rules: Mutex<Arc<SettlementRules>>,
     control_log: Arc<ControlLog>,
     settlement_lookup: Arc<SettlementLookup>,
@@ -48,7 +48,7 @@ pub(crate) struct ReferenceStates {
     /// The references of immediate instructions that finished with an unknown outcome.
     pub(crate) in_doubt_references: BTreeSet<NoteId>,
     /// The number of `ReferenceGuard` locks currently held, by reference and kind of lock.
-    guard_counts: BTreeMap<(NoteId, GuardKind), usize>,
+    guard_counts: BTreeMap<(NoteId, ReferenceGuardKind), usize>,
 }
 
 #[derive(Debug, Clone)]
@@ -68,7 +68,7 @@ impl Cancellation {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum GuardKind {
+enum ReferenceGuardKind {
     /// An immediate instruction is in flight.
     InFlight,
     /// The reference is about to be queued or cancelled.
@@ -79,8 +79,8 @@ enum GuardKind {
 /// being queued or cancelled, and vice versa.
 #[derive(Debug)]
 pub(crate) struct ReferenceGuard {
-    gate: Arc<SettlementGate>,
-    kind: GuardKind,
+    stop_enforcer: Arc<SettlementStopEnforcer>,
+    kind: ReferenceGuardKind,
     references: Vec<NoteId>,
 }
 
@@ -139,7 +139,7 @@ fn strip_reference_suffix(reference: &SettlementReference) -> Option<SettlementR
     original.parse().ok().filter(|_| matches!(suffix, "TxId" | "matched") || suffix.starts_with("released "))
 }
 
-impl SettlementGate {
+impl SettlementStopEnforcer {
     pub(crate) fn new(
         rules: SettlementRules,
         controls: &Arc<ControlLog>,
@@ -185,7 +185,7 @@ impl SettlementGate {
         }
         Arc::new(ApprovalEnforcingCaller {
             caller,
-            gate: Arc::clone(self),
+            stop_enforcer: Arc::clone(self),
             delivery_references: used.iter().map(|it| (it.party, it.reference_id)).collect(),
         })
     }
@@ -194,15 +194,16 @@ impl SettlementGate {
     /// instruction as in flight.
     pub(crate) async fn register_in_flight(self: &Arc<Self>, used: &[ImmediateInstructionReference]) -> ReferenceGuard {
         let references: Vec<NoteId> = used.iter().map(|it| it.reference_id).collect();
-        let mut state = self.lock_after_guards_released(GuardKind::QueueingOrCancelling, &references).await;
-        self.add_guard(&mut state, GuardKind::InFlight, references)
+        let mut state = self.lock_after_guards_released(ReferenceGuardKind::QueueingOrCancelling, &references).await;
+        self.add_guard(&mut state, ReferenceGuardKind::InFlight, references)
     }
 
     /// Blocks new immediate instructions with these references, and waits for in-flight instructions to finish.
     pub(crate) async fn lock_references(self: &Arc<Self>, references: Vec<NoteId>) -> ReferenceGuard {
-        let guard = self.add_guard(&mut self.lock_reference_states(), GuardKind::QueueingOrCancelling, references);
+        let guard =
+            self.add_guard(&mut self.lock_reference_states(), ReferenceGuardKind::QueueingOrCancelling, references);
         if !is_injected(InjectedBug::InFlightPaymentIgnored) {
-            drop(self.lock_after_guards_released(GuardKind::InFlight, &guard.references).await);
+            drop(self.lock_after_guards_released(ReferenceGuardKind::InFlight, &guard.references).await);
         }
         guard
     }
@@ -275,7 +276,7 @@ impl SettlementGate {
 
     async fn lock_after_guards_released(
         &self,
-        kind: GuardKind,
+        kind: ReferenceGuardKind,
         references: &[NoteId],
     ) -> MutexGuard<'_, ReferenceStates> {
         loop {
@@ -293,27 +294,27 @@ impl SettlementGate {
     fn add_guard(
         self: &Arc<Self>,
         state: &mut ReferenceStates,
-        kind: GuardKind,
+        kind: ReferenceGuardKind,
         references: Vec<NoteId>,
     ) -> ReferenceGuard {
         references.iter().for_each(|it| *state.guard_counts.entry((*it, kind)).or_default() += 1);
-        ReferenceGuard { gate: Arc::clone(self), kind, references }
+        ReferenceGuard { stop_enforcer: Arc::clone(self), kind, references }
     }
 }
 
 impl ReferenceGuard {
-    /// Marks an in-flight instruction that passed [`SettlementGate::check_references_unblocked`] as finished.
+    /// Marks an in-flight instruction that passed [`SettlementStopEnforcer::check_references_unblocked`] as finished.
     pub(crate) fn finish(self, is_outcome_unknown: bool) {
-        self.references.iter().for_each(|it| self.gate.daily_totals.release(*it, is_outcome_unknown));
+        self.references.iter().for_each(|it| self.stop_enforcer.daily_totals.release(*it, is_outcome_unknown));
         if is_outcome_unknown {
-            self.gate.lock_reference_states().in_doubt_references.extend(&self.references);
+            self.stop_enforcer.lock_reference_states().in_doubt_references.extend(&self.references);
         }
     }
 }
 
 impl Drop for ReferenceGuard {
     fn drop(&mut self) {
-        let mut state = self.gate.lock_reference_states();
+        let mut state = self.stop_enforcer.lock_reference_states();
         for reference in &self.references {
             if let Entry::Occupied(mut count) = state.guard_counts.entry((*reference, self.kind)) {
                 *count.get_mut() -= 1;
@@ -323,6 +324,6 @@ impl Drop for ReferenceGuard {
             }
         }
         drop(state);
-        self.gate.guard_released.notify_waiters();
+        self.stop_enforcer.guard_released.notify_waiters();
     }
 }

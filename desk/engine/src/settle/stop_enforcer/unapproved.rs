@@ -5,8 +5,8 @@ use std::sync::Arc;
 use ledger::{Leg, NoteId, Party, TransactionId};
 use proto::{Problem, ProblemKind};
 
-use super::SettlementGate;
-use crate::base::error::{APPROVAL_RESOURCE, EngineError};
+use super::SettlementStopEnforcer;
+use crate::base::error::{APPROVAL_RESOURCE_KIND, EngineError};
 use crate::model::caller::Caller;
 use crate::model::control::HoldPrivilege;
 use crate::model::instruction::Instruction;
@@ -17,7 +17,7 @@ use crate::settle::daily_totals::Delivery;
 #[derive(Debug)]
 pub(super) struct ApprovalEnforcingCaller {
     pub(super) caller: Arc<dyn Caller>,
-    pub(super) gate: Arc<SettlementGate>,
+    pub(super) stop_enforcer: Arc<SettlementStopEnforcer>,
     /// The references under which deliveries are added to the daily totals.
     pub(super) delivery_references: Vec<(Party, NoteId)>,
 }
@@ -58,14 +58,14 @@ impl Caller for ApprovalEnforcingCaller {
     fn check_may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
         self.caller.check_may_deliver(party, legs)?;
         let (rules, reference) = (
-            self.gate.rules(),
+            self.stop_enforcer.rules(),
             self.delivery_references.iter().find(|(owner, _)| owner == party).map(|(_, it)| *it),
         );
         let mut paid = legs.iter().filter(|leg| leg.payer == *party);
         let cause = if rules.needs_approval(party, legs) {
             "this amount"
         } else if paid.any(|leg| {
-            self.gate
+            self.stop_enforcer
                 .daily_totals
                 .reserve_and_check_threshold_exceeded(&rules, Delivery { reference, leg: *leg, date: None })
         }) {
@@ -77,7 +77,7 @@ impl Caller for ApprovalEnforcingCaller {
             "{cause} needs another token's approval (GET /v1/settings), so it must be queued: send it to POST \
              /v1/instructions, or send its file with keep=true"
         );
-        let resource = Some((APPROVAL_RESOURCE.to_owned(), "needed".to_owned()));
+        let resource = Some((APPROVAL_RESOURCE_KIND.to_owned(), "needed".to_owned()));
         Err(Problem { resource, ..Problem::new(ProblemKind::Forbidden, message) })
     }
 
