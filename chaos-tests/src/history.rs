@@ -1,8 +1,8 @@
 //! The history of a run: every client request and response, with timestamps. This is the checks' external view of the
 //! cluster.
 //!
-//! Simulated and real clusters produce the same kind of history. Times count from the start of the run, on one clock that
-//! all clients share.
+//! Simulated and real clusters produce the same kind of history. Times count from the start of the run, on one clock
+//! that all clients share.
 //!
 //! A history records nothing about the nodes' internal state.
 

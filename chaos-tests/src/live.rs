@@ -15,8 +15,8 @@
 //! cables. Otherwise, the processes share the loopback interface, which needs no privileges, and the kernel reports
 //! which process owns a socket (`network/loopback.rs`).
 //!
-//! With namespaces, processes address each other by host name (`name_servers.rs`). Some clients know only the address of a
-//! load balancer (`balancer.rs`).
+//! With namespaces, processes address each other by host name (`name_servers.rs`). Some clients know only the address
+//! of a load balancer (`balancer.rs`).
 //!
 //! `deployment.rs` runs the same clients and checks against an existing cluster that the runner did not start.
 //!

@@ -1,4 +1,5 @@
-//! The transactions that clients submit: trades, races for the same position, atomic groups, commands, forged signatures.
+//! The transactions that clients submit: trades, races for the same position, atomic groups, commands, forged
+//! signatures.
 
 mod market;
 mod trade;

@@ -211,8 +211,8 @@ impl LocalLedger {
         self.inner.state().prune_batches_and_references();
     }
 
-    /// Prunes all batches but the newest, with their outcomes, heads and proofs. References are retained, which is a real
-    /// ledger's default.
+    /// Prunes all batches but the newest, with their outcomes, heads and proofs. References are retained, which is a
+    /// real ledger's default.
     pub fn prune_batches(&self) {
         self.inner.state().prune_all_but_newest_batch();
     }

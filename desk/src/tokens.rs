@@ -42,7 +42,7 @@ pub(crate) struct AccessToken {
     pub(crate) rights: BTreeSet<TokenRight>,
     /// The parties that the token may act for, or `None` for all parties.
     pub(crate) permitted_parties: Option<BTreeSet<Party>>,
-    /// Whether the token is party-scoped, so that it sees only the activity of `parties`.
+    /// Whether the token is party-scoped, so that it sees only the activity of `permitted_parties`.
     pub(crate) is_party_scoped: bool,
     /// The maximum quantity of each asset that one instruction may deliver. Unlisted assets are forbidden, and `None`
     /// means no limits.

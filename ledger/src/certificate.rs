@@ -12,8 +12,8 @@ use crate::signature::{Signature, SignatureClaim, SigningKey, message};
 /// A validator's results for a bundle, with one bit per transaction. A set bit means that the transaction passed
 /// stateless validation.
 ///
-/// Every list of verdicts has exactly one encoding: as few bytes as possible, the first transaction in the lowest bit of
-/// the first byte, and zeros in the unused bits. Anything else does not decode.
+/// Every list of verdicts has exactly one encoding: as few bytes as possible, the first transaction in the lowest bit
+/// of the first byte, and zeros in the unused bits. Anything else does not decode.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct VerdictBitmap {
     transaction_count: u32,

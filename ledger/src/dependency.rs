@@ -1,5 +1,5 @@
-//! The dependencies between the transactions of a batch: conflicts by kind, levels that can run in parallel, the longest
-//! chain, and an execution order that is equivalent to the order of the log.
+//! The dependencies between the transactions of a batch: conflicts by kind, levels that can run in parallel, the
+//! longest chain, and an execution order that is equivalent to the order of the log.
 //!
 //! The input is the effects of a batch's transactions, in log order. The result states, for every output that two
 //! transactions access, which transaction must come first and why. Every *declared* access counts, whether or not the

@@ -25,7 +25,7 @@ pub const NOTES_MAX: usize = 1_024;
 
 const _: () = assert!(REFERENCE_BYTES_MAX <= 255 && ASSET_NAME_BYTES_MAX <= 255, "the length of a text is one byte");
 
-/// One line of 1 to `FILE_BYTES_MAX` bytes of UTF-8, without control characters, and without a space at either end.
+/// One line of 1 to `BYTES_MAX` bytes of UTF-8, without control characters, and without a space at either end.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShortText<const BYTES_MAX: usize>(Box<str>);
 

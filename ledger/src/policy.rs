@@ -1,7 +1,7 @@
 //! Signing policies, which separate a party's identity from its keys.
 //!
-//! A party's id is its *founding key*. Once the party has set a [`Policy`], the id is only a name, and the policy's keys sign
-//! for it. Policies are replicated beside the UTXO set, and are never deleted.
+//! A party's id is its *founding key*. Once the party has set a [`Policy`], the id is only a name, and the policy's
+//! keys sign for it. Policies are replicated beside the UTXO set, and are never deleted.
 //!
 //! Invariants:
 //! 1. Validators verify signatures against the keys that a transaction supplies. Replicas compare those keys with the policy.

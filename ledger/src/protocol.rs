@@ -53,7 +53,8 @@ impl Protocol {
     pub const GOVERNORS: Self = Self(8);
     /// From this version on, a ledger can be private ([`crate::setting::Setting::MakePrivate`]).
     pub const PRIVACY: Self = Self(9);
-    /// From this version on, batches are retained until they are attested ([`crate::setting::Setting::PruneUnattested`]).
+    /// From this version on, batches are retained until they are attested
+    /// ([`crate::setting::Setting::PruneUnattested`]).
     pub const PRUNING_WAITS: Self = Self(10);
     /// From this version on, parties can have signing policies ([`crate::policy`]).
     pub const POLICIES: Self = Self(11);

@@ -95,7 +95,8 @@ impl fmt::Display for Sequence {
     }
 }
 
-/// The ledger's time, in milliseconds since the Unix epoch. The leader writes it into the log, and it never runs backwards.
+/// The ledger's time, in milliseconds since the Unix epoch. The leader writes it into the log, and it never runs
+/// backwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, BorshSerialize, BorshDeserialize)]
 pub struct LogTime(u64);
 

@@ -45,7 +45,8 @@ pub trait LedgerView: Sync {
     /// Fails if the storage cannot be read.
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault>;
 
-    /// The transaction that consumed the output with this origin and identifier, if the output ever existed and was consumed.
+    /// The transaction that consumed the output with this origin and identifier, if the output ever existed and was
+    /// consumed.
     ///
     /// # Errors
     /// Fails if the storage cannot be read.

@@ -1,8 +1,8 @@
 //! Writes backups to disk from a node's stream, verifies them offline, and restores them as the first node of a new
 //! cluster.
 //!
-//! A backup is a directory. `files/` holds a snapshot of the ledger's tables, and `manifest.json` describes it. The manifest is
-//! written last, after everything else is durable, so a directory without one is not a complete backup.
+//! A backup is a directory. `files/` holds a snapshot of the ledger's tables, and `manifest.json` describes it. The
+//! manifest is written last, after everything else is durable, so a directory without one is not a complete backup.
 //!
 //! Invariants: a target directory must be empty. Every byte is checked against the manifest, and every table against
 //! its own checksums. A state is valid only if its unspent outputs match the digest in its head, and that head matches

@@ -1,6 +1,6 @@
 //! The settings of nodes and validators.
 //!
-//! [`service::settings`] reads the settings into [`NodeSettings`] or [`ValidatorSettings`], where every value is
+//! [`mod@service::settings`] reads the settings into [`NodeSettings`] or [`ValidatorSettings`], where every value is
 //! optional. Validating them and applying defaults gives a [`NodeConfig`] or [`ValidatorConfig`].
 
 use std::net::SocketAddr;

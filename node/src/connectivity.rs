@@ -136,7 +136,8 @@ pub(crate) struct ConnectivityMonitor {
 }
 
 impl ConnectivityMonitor {
-    /// Monitors connectivity to the leader and the validators, and measures the round trips to the members. Never returns.
+    /// Monitors connectivity to the leader and the validators, and measures the round trips to the members. Never
+    /// returns.
     pub(crate) async fn run(self) {
         let sampling_loop = async {
             loop {

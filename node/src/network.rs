@@ -40,8 +40,8 @@ pub(crate) fn shared_link_transfer_time(bytes: impl TryInto<u32>) -> Duration {
 /// The HTTP/2 flow-control window of a stream. It fits several log entries, without letting one stream starve the
 /// others.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// The largest HTTP/2 frame that servers accept, in bytes. Bundles are megabytes long and each frame has a fixed cost, but every
-/// connection can make a server buffer one incomplete frame.
+/// The largest HTTP/2 frame that servers accept, in bytes. Bundles are megabytes long and each frame has a fixed cost,
+/// but every connection can make a server buffer one incomplete frame.
 pub(crate) const FRAME_BYTES_MAX: u32 = 256 * 1024;
 /// The HTTP/2 flow-control window that all streams of a connection share.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;

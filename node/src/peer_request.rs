@@ -1,8 +1,8 @@
 //! The kinds of request that other nodes and validators send.
 //!
 //! [`Method`] cannot gain variants, so several kinds of request share [`Method::Status`] and begin with a
-//! [prefix](crate::message_prefix). Only this module distinguishes them. A request with an unknown prefix is treated as a plain
-//! probe, which is how a newer release detects that a peer does not support a feature.
+//! [prefix](crate::message_prefix). Only this module distinguishes them. A request with an unknown prefix is treated as
+//! a plain probe, which is how a newer release detects that a peer does not support a feature.
 
 use bytes::Bytes;
 use seams::Method;

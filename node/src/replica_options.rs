@@ -24,7 +24,8 @@ use crate::stop_reason::ReplicaFault;
 pub struct ReplicaOptions {
     /// The ledger to which the replica belongs.
     pub identity: LedgerIdentity,
-    /// The key that signs heads. It also signs certificates when this process validates because no validator is available.
+    /// The key that signs heads. It also signs certificates when this process validates because no validator is
+    /// available.
     pub signing_key: SigningKey,
     /// The sequencer's options, including the node id.
     pub sequencer: sequencer::SequencerOptions,

@@ -1,4 +1,5 @@
-//! Keeps several restores of one ledger from accepting writes side by side, which would let the same funds be spent in each.
+//! Keeps several restores of one ledger from accepting writes side by side, which would let the same funds be spent in
+//! each.
 //!
 //! While a restored node is the only voter, it asks the addresses in `--members` which cluster they belong to. Empty
 //! nodes, nodes of the old cluster and unresponsive addresses do not block writes. A conflict lasts until that address
@@ -37,7 +38,8 @@ struct RestoreLineage {
     incarnation: Option<Incarnation>,
     voters: BTreeSet<NodeId>,
     learners: BTreeSet<NodeId>,
-    /// The registered nodes that have taken part since the last restore. Before protocol 6, only the current members are known.
+    /// The registered nodes that have taken part since the last restore. Before protocol 6, only the current members
+    /// are known.
     current_nodes: BTreeSet<(NodeId, Party)>,
     /// The registered nodes that are not in `current_nodes`, such as the members before the last restore.
     former_nodes: BTreeSet<(NodeId, Party)>,

@@ -1,10 +1,10 @@
 //! Transfers ledger state between nodes. On a governed ledger, a node does not trust a state that only one member has
 //! signed (docs/decisions/0015-co-signed-state-transfer.md).
 //!
-//! The [`snapshot_deferral`] module defers the leader's snapshot, and also the leader's log entries if this node is empty. The node
-//! then finds the members that it trusts ([`cosigners`]), and asks the leader to make all members export their state.
-//! Each member signs the hashes of its export ([`serve`]), and the node downloads the rows that two members have signed
-//! ([`fetch`]). A repair of corrupt tables uses the same transfer.
+//! The [`snapshot_deferral`] module defers the leader's snapshot, and also the leader's log entries if this node is
+//! empty. The node then finds the members that it trusts ([`cosigners`]), and asks the leader to make all members
+//! export their state. Each member signs the hashes of its export ([`serve`]), and the node downloads the rows that two
+//! members have signed ([`fetch`]). A repair of corrupt tables uses the same transfer.
 //!
 //! Invariant: a node derives its trusted peers from its own state, the governors' signatures and its settings, and
 //! never from an offered state.

@@ -67,8 +67,8 @@ pub struct AttesterOptions {
     /// A checkpoint file from another prover of this ledger, which is imported if the data directory has no checkpoint.
     /// The history before the checkpoint is then not needed.
     pub initial_checkpoint: Option<PathBuf>,
-    /// The key that this prover's key replaces. Until its own key has attested something, the prover continues at the first
-    /// batch that the previous key did not prove.
+    /// The key that this prover's key replaces. Until its own key has attested something, the prover continues at the
+    /// first batch that the previous key did not prove.
     pub previous_key: Option<Party>,
     /// The settings for proving.
     pub prover_settings: ProverSettings,

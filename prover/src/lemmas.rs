@@ -1,5 +1,5 @@
-//! The theorem behind every attestation: if a batch's obligations hold, the batch is linearizable and preserves the ledger's
-//! invariant.
+//! The theorem behind every attestation: if a batch's obligations hold, the batch is linearizable and preserves the
+//! ledger's invariant.
 //!
 //! The ledger state and each transaction are modelled as functions over all objects (outputs, terms and notes). The
 //! lemmas therefore hold for any number of inputs and outputs, and for all ids, amounts and positions. Each lemma is

@@ -1,8 +1,9 @@
-//! The ledger's stateful rules as formulas. The [lemmas](crate::lemmas) apply them to symbolic transactions and states, and the
-//! [obligations](crate::encode) to the facts of a batch.
+//! The ledger's stateful rules as formulas. The [lemmas](crate::lemmas) apply them to symbolic transactions and states,
+//! and the [obligations](crate::encode) to the facts of a batch.
 //!
-//! An *object* is an output, the terms of a trade, or a note such as a payment reference. Terms and notes behave like outputs that
-//! have always existed: settling terms or committing a note spends them. The state of an object is one integer:
+//! An *object* is an output, the terms of a trade, or a note such as a payment reference. Terms and notes behave like
+//! outputs that have always existed: settling terms or committing a note spends them. The state of an object is one
+//! integer:
 //!
 //! | State | Meaning |
 //! |---|---|

@@ -19,8 +19,8 @@ const RESOURCE_LIMIT_GROWTH_FACTOR: u32 = 8;
 /// Limits of a solver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SolverSettings {
-    /// Resource limit of a query's first attempt, in Z3's units of work (`rlimit`). The default suffices for an audit of
-    /// the largest transaction.
+    /// Resource limit of a query's first attempt, in Z3's units of work (`rlimit`). The default suffices for an audit
+    /// of the largest transaction.
     pub resource_limit: u32,
     /// The maximum number of retries after the resource limit is reached. Each retry uses a larger limit and another
     /// random seed.

@@ -5,8 +5,8 @@
 //! with each term that commits nothing, and is reset by the first commit. Pre-votes change no state, so this cannot
 //! affect safety.
 //!
-//! While a node is receiving a large entry, it neither campaigns nor grants pre-votes, because heartbeats are late or lost on a
-//! saturated link.
+//! While a node is receiving a large entry, it neither campaigns nor grants pre-votes, because heartbeats are late or
+//! lost on a saturated link.
 
 use std::time::Duration;
 

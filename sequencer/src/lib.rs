@@ -16,7 +16,8 @@
 //!
 //! Reading order: [`machine`] (the state machine's interface), `config` (openraft with our types), `encoding`,
 //! `log_store`, `state_machine`, `network` and `snapshot_transfer` (the four adapters), `compaction` and `transfers`,
-//! `elections` and `contact` (when a node campaigns, and when a leader sends), [`sequencer`], `progress`, [`offer`], [`succession`].
+//! `elections` and `contact` (when a node campaigns, and when a leader sends), [`sequencer`], `progress`, [`offer`],
+//! [`succession`].
 
 pub mod fault;
 pub mod machine;

@@ -90,8 +90,8 @@ impl SequencerOptions {
         }
     }
 
-    /// Scales the default timers to the longest round trip between two nodes. They never become shorter than the defaults, which
-    /// also allow for slow disks.
+    /// Scales the default timers to the longest round trip between two nodes. They never become shorter than the
+    /// defaults, which also allow for slow disks.
     pub fn set_rtt_max(&mut self, rtt: Duration) {
         let rtt_ms = saturating::to_u32(rtt.as_millis()).max(DEFAULT_RTT_MS);
         let Self { heartbeat_interval: heartbeat, election_timeout_min, election_timeout_max, .. } = Self::new(self.id);

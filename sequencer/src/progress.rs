@@ -15,7 +15,8 @@ use crate::{NodeId, Sequencer, encoding};
 pub struct Backlog {
     /// The approximate size of the entries that are not committed.
     pub uncommitted_bytes: u64,
-    /// Whether a majority has confirmed the leader within an election timeout. If not, it serves neither writes nor reads.
+    /// Whether a majority has confirmed the leader within an election timeout. If not, it serves neither writes nor
+    /// reads.
     pub is_leadership_confirmed: bool,
 }
 
@@ -39,8 +40,9 @@ impl Sequencer {
         self.log().election_backoff.set_last_resort_candidate(is_last_resort);
     }
 
-    /// Ends this node's leadership in `term`, and asks a voter to campaign at once. Unlike [`Self::transfer_leader`], it does not
-    /// need the voter to have the whole log. Entries that are not committed may then be discarded, as after a crash.
+    /// Ends this node's leadership in `term`, and asks a voter to campaign at once. Unlike [`Self::transfer_leader`],
+    /// it does not need the voter to have the whole log. Entries that are not committed may then be discarded, as after
+    /// a crash.
     #[compiled_once]
     pub async fn resign(&self, term: u64, successor: NodeId) {
         let vote = self.raft().metrics().borrow_watched().vote;

@@ -92,8 +92,8 @@ mod tests {
         assert_eq!([1, 1, 1, 1, 1, 3, 3, 1, 1].map(round), [1, 2, 4, 8, 16, 32, 1, 1, 2]);
     }
 
-    /// Sends 1,000 pieces through a bottleneck that takes `service_ms` for each. Returns the largest window, and the share of the
-    /// time in which the bottleneck was busy, in percent.
+    /// Sends 1,000 pieces through a bottleneck that takes `service_ms` for each. Returns the largest window, and the
+    /// share of the time in which the bottleneck was busy, in percent.
     fn simulate_transfer(round_trip_ms: u64, service_ms: u64) -> (usize, u64) {
         let mut window = TransferWindow::new(100, Duration::from_secs(10));
         let (mut in_flight, mut now, mut free_at, mut largest) = (std::collections::VecDeque::new(), 0, 0, 0);

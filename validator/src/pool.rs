@@ -151,7 +151,8 @@ pub struct PoolCapacity {
     pub idle_bundle_slots: usize,
 }
 
-/// Whether a pool can obtain the required certificates. A validator that refuses bundles as overloaded counts as available.
+/// Whether a pool can obtain the required certificates. A validator that refuses bundles as overloaded counts as
+/// available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CertificateAvailability {
     /// The regular validators and this node can provide the required certificates without standby validators.

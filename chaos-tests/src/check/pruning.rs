@@ -15,8 +15,8 @@ use ledger::{Head, LogTime, OutcomeRecord, RecordedOutcome, Rejection, Sequence}
 use state::{BatchRecord, LedgerState};
 use testing::model::{Model, RetentionBounds};
 
-/// Checks that a replica serves every batch that the required provers may need: the unattested batches, and one retention period
-/// before them. `batches` is the whole log, including its pruned part.
+/// Checks that a replica serves every batch that the required provers may need: the unattested batches, and one
+/// retention period before them. `batches` is the whole log, including its pruned part.
 ///
 /// # Errors
 /// Describes the first required batch that is missing or altered.

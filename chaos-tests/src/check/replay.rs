@@ -348,8 +348,8 @@ fn partial_group_rejection(submission: &[RecordedTransaction<'_>], record: &Outc
     }
 }
 
-/// Checks invariants 3 and 4. Created quantities are positive, except for positions under a grant. A transaction creates as
-/// much as it consumes, apart from what an issuer issues or redeems.
+/// Checks invariants 3 and 4. Created quantities are positive, except for positions under a grant. A transaction
+/// creates as much as it consumes, apart from what an issuer issues or redeems.
 fn check_quantities(transaction: &Transaction, change: &StateChange) -> Result<(), PropertyViolation> {
     let (references, supply) = match &transaction.body.intent {
         Intent::Movements(movements) => (&movements.references[..], &movements.supply[..]),

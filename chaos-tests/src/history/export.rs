@@ -1,7 +1,7 @@
 //! Exports histories for other checkers: events ordered by time, one per line.
 //!
-//! The events are those of Jepsen: `invoke`, then `ok`, `fail` (it had no effect) or `info` (unknown). A process whose call
-//! ended with `info` makes no further calls; its client continues as another process.
+//! The events are those of Jepsen: `invoke`, then `ok`, `fail` (it had no effect) or `info` (unknown). A process whose
+//! call ended with `info` makes no further calls; its client continues as another process.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

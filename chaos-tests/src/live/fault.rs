@@ -88,7 +88,8 @@ pub enum Fault {
     CloneDisk,
     /// A node is restarted after its removal from the cluster.
     StartRemovedNode,
-    /// Links and nodes get random properties: blocked connections, size limits, bandwidth, delay, loss, slow syncs and pauses.
+    /// Links and nodes get random properties: blocked connections, size limits, bandwidth, delay, loss, slow syncs and
+    /// pauses.
     Impairments,
 }
 

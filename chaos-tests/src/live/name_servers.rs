@@ -1,7 +1,7 @@
 //! Runs two DNS servers inside the test's network namespaces. Faults can make them stop responding.
 //!
-//! Processes use the system's resolver with its default timeouts. Each process starts in a mount namespace of its own, in
-//! which the resolver's configuration names only these servers. The host's configuration does not change.
+//! Processes use the system's resolver with its default timeouts. Each process starts in a mount namespace of its own,
+//! in which the resolver's configuration names only these servers. The host's configuration does not change.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -80,8 +80,9 @@ impl NameServers {
 
     /// The command prefix that makes a process use these servers.
     ///
-    /// A mount namespace keeps its file systems alive, so they could not be mounted afresh after a power cut. The command
-    /// therefore detaches the disks of all nodes, except for the disk that holds the process's own data directory.
+    /// A mount namespace keeps its file systems alive, so they could not be mounted afresh after a power cut. The
+    /// command therefore detaches the disks of all nodes, except for the disk that holds the process's own data
+    /// directory.
     pub(super) fn command_prefix(&self, data: Option<&Path>) -> Vec<String> {
         let own_disk = data.and_then(|data| data.parent()?.canonicalize().ok());
         let others =

@@ -64,8 +64,8 @@ pub enum SimFault {
     StallNode,
     /// The network splits into two parts that are connected only through one node.
     Bridge,
-    /// The configuration changes, which begins a new epoch: a validator is removed or added again, or the next protocol version
-    /// is activated.
+    /// The configuration changes, which begins a new epoch: a validator is removed or added again, or the next protocol
+    /// version is activated.
     ChangeConfiguration,
     /// An operator starts a node at a new address, or at one that another node had before.
     MoveNode,

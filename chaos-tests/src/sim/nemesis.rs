@@ -639,7 +639,8 @@ impl SimNemesis {
         has_effect
     }
 
-    /// Blocks the connections between a node and one peer, all peers or all validators, in one direction. Returns a description.
+    /// Blocks the connections between a node and one peer, all peers or all validators, in one direction. Returns a
+    /// description.
     fn block_connections(&self) -> Option<String> {
         let id = self.leader_or_random_node()?;
         let (node, peers) = (vec![self.cluster.address(id)], self.peers_of(id));

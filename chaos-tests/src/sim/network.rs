@@ -2,8 +2,8 @@
 //! order, but can break. Links can be cut in one or both directions, and the connections that one side opens can be
 //! blocked.
 //!
-//! The [`Service`] at an address handles a call inside the task group of the process that listens there, so a crash of that
-//! process ends the call. Messages in flight are independent of their sender: they arrive even if it has crashed.
+//! The [`Service`] at an address handles a call inside the task group of the process that listens there, so a crash of
+//! that process ends the call. Messages in flight are independent of their sender: they arrive even if it has crashed.
 
 mod identity;
 mod shaping;
@@ -205,15 +205,16 @@ impl SimNetwork {
         before != conditions
     }
 
-    /// Cuts the link from one address to the other, and leaves the opposite direction as it is. Returns false if it was cut
-    /// already.
+    /// Cuts the link from one address to the other, and leaves the opposite direction as it is. Returns false if it was
+    /// cut already.
     pub fn cut(&self, from: &Address, to: &Address) -> bool {
         self.check_faults_allowed(from, to);
         self.state().cut_links.insert((from.clone(), to.clone()))
     }
 
-    /// Drops all traffic on the connections that `from` opens to `to`, including established ones, as a one-way firewall rule
-    /// does. The connections that `to` opens keep working in both directions. Returns false if they were already blocked.
+    /// Drops all traffic on the connections that `from` opens to `to`, including established ones, as a one-way
+    /// firewall rule does. The connections that `to` opens keep working in both directions. Returns false if they were
+    /// already blocked.
     pub fn block_connections(&self, from: &Address, to: &Address) -> bool {
         self.check_faults_allowed(from, to);
         self.state().blocked_connections.insert((from.clone(), to.clone()))

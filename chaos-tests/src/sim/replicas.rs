@@ -142,7 +142,8 @@ fn compare_history(
     }
 }
 
-/// Compares a replica's holdings, policies and outcomes with the model's. They must not depend on flushes, restarts or snapshots.
+/// Compares a replica's holdings, policies and outcomes with the model's. They must not depend on flushes, restarts or
+/// snapshots.
 fn compare_tables(world: &Simulation, id: NodeId, replica: &Replica, model: &LogReplay, batches: &[Arc<BatchRecord>]) {
     for holder in model.holders() {
         world.count_checks(Property::EqualReplicas, 1);

@@ -1,4 +1,5 @@
-//! Runs the applications of `workload/sdk.rs` on a simulated cluster. Each process is a task group with the Rust driver.
+//! Runs the applications of `workload/sdk.rs` on a simulated cluster. Each process is a task group with the Rust
+//! driver.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -106,7 +106,8 @@ impl SdkApplications {
         }));
     }
 
-    /// Checks that every call gets a definite result and every reader catches up. Call it once the cluster's faults have ended.
+    /// Checks that every call gets a definite result and every reader catches up. Call it once the cluster's faults
+    /// have ended.
     pub(crate) async fn finish(self, findings: &mut CheckResults) -> Vec<SdkCall> {
         self.is_stopping.store(true, Ordering::Relaxed);
         let (pool, deadline) = (&self.scenarios.pool, Instant::now() + RECOVERY_TIMEOUT);

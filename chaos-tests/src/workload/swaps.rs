@@ -1,4 +1,5 @@
-//! Traders who swap in one transaction with the SDK's strategies: two at a time over a channel, or jointly in one process.
+//! Traders who swap in one transaction with the SDK's strategies: two at a time over a channel, or jointly in one
+//! process.
 //!
 //! Some traders never submit a transaction that the counterparty has signed, some offer the same terms again, and one
 //! cheats. The model (`swaps/books.rs`) knows only the agreed terms, the results reported to each trader, and the

@@ -19,8 +19,8 @@ pub struct BackupMetrics {
     pub log_backup_interval: Duration,
     /// The last batch that can be restored.
     pub last_restorable_batch: u64,
-    /// The incarnation id of the cluster that produced `last_restorable_batch`. `None` before the first backup, or if the
-    /// cluster's protocol version is below 6.
+    /// The incarnation id of the cluster that produced `last_restorable_batch`. `None` before the first backup, or if
+    /// the cluster's protocol version is below 6.
     pub incarnation: Option<[u8; 16]>,
     /// The total number of failed snapshot and log backup attempts.
     pub failure_count: u64,

@@ -1,7 +1,8 @@
 //! Deletes backup data that is not needed to restore any point in time within `--keep`. Deletion takes two steps.
 //!
-//! A snapshot first *expires*: its manifest moves to `expired/`, and it can still be read. After a grace period the manifest is
-//! deleted, and with it the chunks and the log that nothing else needs. Neither step touches what a reader has pinned.
+//! A snapshot first *expires*: its manifest moves to `expired/`, and it can still be read. After a grace period the
+//! manifest is deleted, and with it the chunks and the log that nothing else needs. Neither step touches what a reader
+//! has pinned.
 //!
 //! No single clock is trusted: data counts as old only if both the local clock and the ledger's clock agree. Both
 //! clocks may be on one machine, so the longest pause between snapshots is also excluded from the age if that pause is

@@ -63,7 +63,8 @@ pub trait BackupNode {
     /// Returns a page of attestations, starting at number `from`. The page is empty only if there are no more
     /// attestations.
     async fn attestations(&self, from: u64) -> Result<Vec<Numbered>, Problem>;
-    /// Returns the number of the first attestation that covers `batch`, or else the number of the newest attestation.
+    /// Returns the number of the first attestation that covers `batch`, or the number of the newest attestation if none
+    /// covers it yet. Returns 0 if the batch was pruned or the provers skipped it.
     async fn attestation_number_near_batch(&self, batch: u64) -> Result<u64, Problem>;
     /// Streams a new snapshot, omitting the files that `request` lists as already stored.
     async fn snapshot(&self, request: wire::BackupRequest) -> Result<SnapshotStream, Problem>;

@@ -4,8 +4,8 @@
 //! settlement, and each transaction merges its signers' positions, so the number of unspent outputs does not grow
 //! during a run.
 //!
-//! In a closed loop, each pair starts its next settlement as soon as the last one has ended. In an open loop, settlements are
-//! due at a fixed rate, and each is done by a pair that is idle.
+//! In a closed loop, each pair starts its next settlement as soon as the last one has ended. In an open loop,
+//! settlements are due at a fixed rate, and each is done by a pair that is idle.
 
 mod trade_context;
 mod open_loop;

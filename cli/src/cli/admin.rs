@@ -132,7 +132,8 @@ enum AdminCommand {
     Remove(MemberArguments),
     /// Transfer leadership to a node
     ///
-    /// If the nodes have --preferred-leaders, leadership returns to the first healthy node of that list after a few seconds.
+    /// If the nodes have --preferred-leaders, leadership returns to the first healthy node of that list after a few
+    /// seconds.
     TransferLeader(NodeIdArgument),
     /// Take a snapshot on the node that receives this command
     Snapshot,
@@ -216,9 +217,9 @@ enum AdminCommand {
     },
     /// Allow or deny pruning of batches that the archive has not stored
     ///
-    /// The archive is the repository of `seriatim backups run --keep-log`. By default, pruning does not wait for it, but
-    /// `seriatim init` sets `deny`. Disk usage then grows during a backup outage. With `allow`, such an outage can LOSE
-    /// BATCHES PERMANENTLY. See docs/runbooks/archive.md.
+    /// The archive is the repository of `seriatim backups run --keep-log`. By default, pruning does not wait for it,
+    /// but `seriatim init` sets `deny`. Disk usage then grows during a backup outage. With `allow`, such an outage can
+    /// LOSE BATCHES PERMANENTLY. See docs/runbooks/archive.md.
     PruneUnarchived {
         /// Whether pruning may delete unarchived batches
         policy: PruningPolicy,

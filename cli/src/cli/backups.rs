@@ -93,7 +93,8 @@ pub(super) struct BackupsRunArguments {
     /// ledger's archive. The setting is stored in the repository [default: the log expires with the snapshots]
     #[arg(long, env = "SERIATIM_BACKUP_KEEP_LOG", value_name = "TIME", value_parser = parse_log_retention)]
     keep_log: Option<LogRetention>,
-    /// Copy the earlier log from this repository: the one that the ledger was restored from, or one that is being replaced
+    /// Copy the earlier log from this repository: the one that the ledger was restored from, or one that is being
+    /// replaced
     #[arg(long, env = "SERIATIM_BACKUP_CONTINUE_FROM", value_name = "REPOSITORY")]
     continue_from: Option<String>,
     /// File with the key of the --continue-from repository, or `none` if it is not encrypted [default: --key-file]

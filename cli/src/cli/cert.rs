@@ -51,12 +51,12 @@ pub(crate) struct IssueArguments {
     /// Directory of the CA
     #[arg(long, value_name = "DIRECTORY")]
     authority: PathBuf,
-    /// Name in the certificate. Clients with the same name share one rate limit (`--client-rate-max`), so give each client its
-    /// own [default: the role]
+    /// Name in the certificate. Clients with the same name share one rate limit (`--client-rate-max`), so give each
+    /// client its own [default: the role]
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     subject: Option<String>,
-    /// Host name or IP address at which clients reach the process; repeat for several. `localhost`, 127.0.0.1 and ::1 are
-    /// always included
+    /// Host name or IP address at which clients reach the process; repeat for several. `localhost`, 127.0.0.1 and ::1
+    /// are always included
     #[arg(long, value_name = "NAME")]
     name: Vec<String>,
     /// Days until the certificate expires

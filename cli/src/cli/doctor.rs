@@ -50,7 +50,8 @@ pub(super) struct DoctorArguments {
     /// Directory that `seriatim init` wrote. It supplies the endpoints, certificates and accepted findings
     #[arg(value_name = "DIRECTORY")]
     directory: Option<PathBuf>,
-    /// The offline/ directory that `seriatim init` wrote, or the offline copy of the backup key [default: DIRECTORY/offline]
+    /// The offline/ directory that `seriatim init` wrote, or the offline copy of the backup key [default:
+    /// DIRECTORY/offline]
     #[arg(long, value_name = "PATH")]
     offline: Option<PathBuf>,
     /// Report the findings of this check, but do not fail because of them; repeat for several

@@ -34,8 +34,8 @@ pub(crate) struct HealthArguments {
     /// The health probe to query
     #[arg(value_enum, default_value_t = HealthProbe::Ready)]
     probe: HealthProbe,
-    /// Address at which the process serves HTTP; a wildcard address means this machine [default: 127.0.0.1:7480, or else
-    /// a node of `seriatim dev`]
+    /// Address at which the process serves HTTP; a wildcard address means this machine [default: 127.0.0.1:7480, or
+    /// else a node of `seriatim dev`]
     #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS")]
     http: Option<SocketAddr>,
     /// Repeat the check until it succeeds, for at most this long; useful after a restart

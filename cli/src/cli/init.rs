@@ -45,8 +45,8 @@ pub(super) use deployment::{Deployment, DeploymentDirectory};
 /// Write the keys, certificates and settings of a hardened cluster, and finish its setup
 ///
 /// The cluster has TLS, governors, two validator certificates, two provers and an archive, unless you decline one.
-/// The command is safe to repeat: it never overwrites a key, applies changed options, and renews certificates that expire
-/// within 30 days.
+/// The command is safe to repeat: it never overwrites a key, applies changed options, and renews certificates that
+/// expire within 30 days.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

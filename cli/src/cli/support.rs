@@ -1,7 +1,7 @@
 //! `seriatim support-bundle`: collects a cluster's diagnostic information in one archive for troubleshooting.
 //!
-//! The bundle contains no secrets. The content of key files is redacted everywhere, and so is anything that looks like a private
-//! key or a password. Public keys stay, because they identify parties and processes.
+//! The bundle contains no secrets. The content of key files is redacted everywhere, and so is anything that looks like
+//! a private key or a password. Public keys stay, because they identify parties and processes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};

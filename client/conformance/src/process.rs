@@ -57,8 +57,8 @@ impl DriverProcess {
         Ok(Self { child, next_id: AtomicU64::new(1), request_sender: requests, pending_requests })
     }
 
-    /// Adds an `id` to a request, sends it and waits for the response, without a time limit. Calls may run concurrently and may
-    /// be dropped.
+    /// Adds an `id` to a request, sends it and waits for the response, without a time limit. Calls may run concurrently
+    /// and may be dropped.
     ///
     /// # Errors
     /// If the driver exits or violates the protocol before it responds.

@@ -1,6 +1,7 @@
 //! The interface through which provers and auditors read a ledger's archived log. The `backup` crate implements it.
 //!
-//! An archive is no more trusted than a node: its batches are replayed, and its hashes are checked against signed heads.
+//! An archive is no more trusted than a node: its batches are replayed, and its hashes are checked against signed
+//! heads.
 //!
 //! This module is internal to the workspace, and is not covered by the compatibility promise.
 

@@ -174,8 +174,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Secures connections with this identity: the CA to trust, and optionally a client certificate. Endpoints without a
-    /// scheme are then `https://`.
+    /// Secures connections with this identity: the CA to trust, and optionally a client certificate. Endpoints without
+    /// a scheme are then `https://`.
     #[must_use]
     pub fn tls(mut self, identity: Identity) -> Self {
         self.tls = Some(identity);
@@ -215,8 +215,8 @@ impl ClientBuilder {
     /// Sets how long a [`crate::Signer`] or co-signer may take for one signature. After this timeout, the operation
     /// fails with error 317, and its transaction is not sent.
     ///
-    /// By default, a signer has until the transaction [expires](Self::transaction_validity), and at least the
-    /// [deadline](Self::call_timeout). For a read credential, the default is [`RetryPolicy::attempt_max`], after which
+    /// By default, a signer has until the transaction [expires](Self::validity), and at least the
+    /// [deadline](Self::deadline). For a read credential, the default is [`RetryPolicy::attempt_max`], after which
     /// the signer is asked again.
     #[must_use]
     pub fn signer_timeout(mut self, timeout: Duration) -> Self {
@@ -255,9 +255,9 @@ impl ClientBuilder {
     /// head covers every outcome received so far, so provers and auditors can check real-time order without trusting
     /// the nodes. Heads arrive with responses, so this costs no extra round trip. Default: false.
     ///
-    /// The option applies to accounts, strategies, [`Client::begin`] and [`Client::prepare_command`]. Accounts and strategies rebuild a
-    /// transaction whose head was pruned. If the ledger has lost an observed head, they all fail with
-    /// [`crate::LedgerMismatch::OtherIncarnation`].
+    /// The option applies to accounts, strategies, [`Client::begin`] and [`Client::prepare_command`]. Accounts and
+    /// strategies rebuild a transaction whose head was pruned. If the ledger has lost an observed head, they all fail
+    /// with [`crate::LedgerMismatch::OtherIncarnation`].
     #[must_use]
     pub const fn sign_observed_head(mut self, sign: bool) -> Self {
         self.signs_observed_head = sign;
@@ -461,7 +461,8 @@ impl Client {
     /// is chosen now.
     ///
     /// # Errors
-    /// If the client needs the ledger's identity or a head and no node responds in time, or the ledger has lost an observed head.
+    /// If the client needs the ledger's identity or a head and no node responds in time, or the ledger has lost an
+    /// observed head.
     pub async fn begin(&self) -> Result<TransactionBuilder, Problem> {
         let (context, head) = self.context_and_head().await?;
         Ok(TransactionBuilder::with_observed_head(context, head))
@@ -606,7 +607,8 @@ impl Client {
         &*self.inner.entropy
     }
 
-    /// How long an attempt that starts now may take: at most half of the remaining time, so that another node can be tried.
+    /// How long an attempt that starts now may take: at most half of the remaining time, so that another node can be
+    /// tried.
     pub(crate) fn attempt_time_limit(&self, deadline: Instant) -> Duration {
         let remaining = deadline.saturating_duration_since(Instant::now());
         (remaining / 2).max(ATTEMPT_TIMEOUT_MIN).min(remaining).min(self.inner.retry_policy.attempt_max)

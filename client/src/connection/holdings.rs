@@ -136,8 +136,8 @@ pub(crate) async fn read_pages(
     }
 }
 
-/// Applies the parties' updates after `head` until the log has `size` transactions, and returns the head reached. Resumes a
-/// broken stream, unless it has made no progress within the client's deadline.
+/// Applies the parties' updates after `head` until the log has `size` transactions, and returns the head reached.
+/// Resumes a broken stream, unless it has made no progress within the client's deadline.
 pub(crate) async fn catch_up(
     client: &Client,
     parties: &[Party],

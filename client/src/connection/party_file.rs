@@ -99,7 +99,8 @@ impl PartyFile {
         name.into()
     }
 
-    /// Returns `path` if it is a party file, or else the party file beside it, if there is one. The key file need not exist.
+    /// Returns `path` if it is a party file, or else the party file beside it, if there is one. The key file need not
+    /// exist.
     ///
     /// # Errors
     /// If the directory cannot be read, or `path` is another party's founding key, which the party file does not list.

@@ -57,7 +57,8 @@ pub struct RecoveryStatus {
 #[non_exhaustive]
 #[must_use = "the change may have been refused, or its outcome may be unknown"]
 pub enum ChangeOutcome {
-    /// The change has committed, in this call or earlier. The status is the current one, so it includes any later changes.
+    /// The change has committed, in this call or earlier. The status is the current one, so it includes any later
+    /// changes.
     Applied(PolicyStatus),
     /// The change has not committed, and does not apply to the party's current state.
     Refused(ChangeRefusal),
@@ -104,7 +105,8 @@ impl PolicyStatus {
         self.state.as_deref()
     }
 
-    /// Prepares a change that replaces the policy. The current admin quorum, the new admin quorum and every new key must sign it.
+    /// Prepares a change that replaces the policy. The current admin quorum, the new admin quorum and every new key
+    /// must sign it.
     ///
     /// # Errors
     /// If the policy is invalid.
@@ -113,7 +115,8 @@ impl PolicyStatus {
         Ok(self.prepare_change(PolicyAction::Set(policy)))
     }
 
-    /// Prepares a change that starts a recovery. The recovery quorum, the new admin quorum and every new key must sign it.
+    /// Prepares a change that starts a recovery. The recovery quorum, the new admin quorum and every new key must sign
+    /// it.
     ///
     /// # Errors
     /// If the policy is invalid, or the party has no recovery keys.

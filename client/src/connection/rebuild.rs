@@ -19,8 +19,8 @@ pub struct RebuildCounter {
 }
 
 impl RebuildCounter {
-    /// Corrects the client's clock from the outcome, and returns whether to build the transaction again. If so, no copy of the old
-    /// transaction can commit.
+    /// Corrects the client's clock from the outcome, and returns whether to build the transaction again. If so, no copy
+    /// of the old transaction can commit.
     pub fn should_rebuild(&mut self, client: &Client, outcome: &Outcome) -> bool {
         client.observe_log_time(outcome);
         // Rebuild only after the first expiry. That rejection corrects the client's clock, so a second expiry must have

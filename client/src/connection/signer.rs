@@ -15,8 +15,8 @@ use crate::transaction::prepared::Prepared;
 
 /// Signs for one party: a [`Key`] in this process, a [`crate::PolicySigner`], or an external key service.
 ///
-/// The SDK drops a call that exceeds [`crate::ClientBuilder::signer_timeout`], and sends nothing if the signer returns a
-/// different transaction.
+/// The SDK drops a call that exceeds [`crate::ClientBuilder::signer_timeout`], and sends nothing if the signer returns
+/// a different transaction.
 pub trait Signer: Send + Sync + Debug + 'static {
     /// Returns the party that this signer signs for.
     fn party(&self) -> Party;
@@ -32,8 +32,8 @@ pub trait Signer: Send + Sync + Debug + 'static {
         ready(Err(Problem::new(ProblemKind::Unsupported, "this signer cannot sign read credentials"))).boxed()
     }
 
-    /// Signs a read credential. The default calls [`Self::sign_pass`], which suffices for a party without a policy. A signer that
-    /// wraps another must forward this call.
+    /// Signs a read credential. The default calls [`Self::sign_pass`], which suffices for a party without a policy. A
+    /// signer that wraps another must forward this call.
     fn sign_read_credential(&self, content: UnsignedPass) -> BoxFuture<'_, Result<ReadCredential, Problem>> {
         self.sign_pass(content).map(|signed| signed.map(ReadCredential::from)).boxed()
     }

@@ -93,7 +93,8 @@ impl Submitter {
         }
     }
 
-    /// Submits a transaction and waits for its outcome. Once the transaction is enqueued, dropping the future does not cancel it.
+    /// Submits a transaction and waits for its outcome. Once the transaction is enqueued, dropping the future does not
+    /// cancel it.
     pub async fn submit(&self, transaction: SignedTransaction) -> Outcome {
         single_outcome(self.enqueue(&[transaction]).await.await)
     }

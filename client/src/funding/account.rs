@@ -36,19 +36,20 @@ use funding::FundsWaitQueues;
 /// Applications should use [`crate::settle::Account`] instead, which cannot pay twice when a call is repeated.
 ///
 /// # Results
-/// `Ok` does not mean that an operation succeeded: check the [`Outcome`]. An [`AccountFault`] means that the call did not execute
-/// the operation. Repeating an operation executes it again, unless it has a [reference](Self::with_reference).
+/// `Ok` does not mean that an operation succeeded: check the [`Outcome`]. An [`AccountFault`] means that the call did
+/// not execute the operation. Repeating an operation executes it again, unless it has a
+/// [reference](Self::with_reference).
 ///
 /// # Funds
-/// An operation waits for positions that concurrent operations are using, merges positions if it needs too many, and chooses
-/// other positions if another process spends them first. The client's deadline restarts while waiting or merging makes progress.
-/// Before reporting a shortage, the account brings its wallet up to date. An operation returns when the wallet shows its effects,
-/// or two seconds after its outcome if the wallet lags.
+/// An operation waits for positions that concurrent operations are using, merges positions if it needs too many, and
+/// chooses other positions if another process spends them first. The client's deadline restarts while waiting or
+/// merging makes progress. Before reporting a shortage, the account brings its wallet up to date. An operation returns
+/// when the wallet shows its effects, or two seconds after its outcome if the wallet lags.
 ///
 /// # Cancellation
-/// Dropping an operation's future does not cancel a transaction that has been signed. The account continues to submit it, and
-/// keeps its inputs claimed until it has an outcome. To learn that outcome, repeat the operation with the same reference, or
-/// resolve the token from [`Self::on_submit`].
+/// Dropping an operation's future does not cancel a transaction that has been signed. The account continues to submit
+/// it, and keeps its inputs claimed until it has an outcome. To learn that outcome, repeat the operation with the same
+/// reference, or resolve the token from [`Self::on_submit`].
 #[derive(Debug, Clone)]
 pub struct Account {
     client: Client,
@@ -191,8 +192,9 @@ impl Account {
 
     /// Destroys supply of an asset that this party issues, out of its own positions.
     ///
-    /// A reference can only label a payment or terms. With a reference, the party therefore pays the quantity to itself and redeems
-    /// that payment, in one atomic group. The outcome identifies the redemption, and a lookup of the reference finds the payment.
+    /// A reference can only label a payment or terms. With a reference, the party therefore pays the quantity to itself
+    /// and redeems that payment, in one atomic group. The outcome identifies the redemption, and a lookup of the
+    /// reference finds the payment.
     ///
     /// # Errors
     /// Returns the same errors as [`Self::transfer`].
@@ -217,12 +219,12 @@ impl Account {
         .await
     }
 
-    /// Pays `quantity` of `asset` to `to`. The payment was made if the outcome is [`Outcome::Committed`], and may have been made if
-    /// it is [`Outcome::Unknown`].
+    /// Pays `quantity` of `asset` to `to`. The payment was made if the outcome is [`Outcome::Committed`], and may have
+    /// been made if it is [`Outcome::Unknown`].
     ///
     /// # Errors
-    /// If the quantity is not positive, the party's funds are insufficient or remain locked, the signer fails, or the ledger cannot
-    /// be read. This call has then paid nothing.
+    /// If the quantity is not positive, the party's funds are insufficient or remain locked, the signer fails, or the
+    /// ledger cannot be read. This call has then paid nothing.
     #[compiled_once]
     pub async fn transfer(&self, to: Party, asset: AssetType, quantity: Quantity) -> Result<Outcome, AccountFault> {
         self.execute_idempotent_operation(
@@ -236,8 +238,8 @@ impl Account {
         .await
     }
 
-    /// Merges the largest free positions of an asset into one, as many as one transaction may consume. Skips positions that would
-    /// make the sum exceed the range of a [`Quantity`].
+    /// Merges the largest free positions of an asset into one, as many as one transaction may consume. Skips positions
+    /// that would make the sum exceed the range of a [`Quantity`].
     ///
     /// # Errors
     /// If the party has no free position of the asset, the signer fails, or the ledger cannot be read.
@@ -270,8 +272,8 @@ impl Account {
         claims
     }
 
-    /// Proposes terms: locks the funds of this party's legs until `expires_at`. Returns the proposal if the transaction committed.
-    /// The other parties' wallets show it, too.
+    /// Proposes terms: locks the funds of this party's legs until `expires_at`. Returns the proposal if the transaction
+    /// committed. The other parties' wallets show it, too.
     ///
     /// # Errors
     /// Returns the errors of [`Self::transfer`], and also fails if the terms are invalid or this party pays no leg.
@@ -305,8 +307,9 @@ impl Account {
         Ok((outcome, Some(proposal)))
     }
 
-    /// Accepts terms and settles them in one transaction. The proposal's allocations fund their legs, and this party's positions
-    /// fund its remaining legs. If a leg has several allocations, the one that expires last is used, and the others stay locked.
+    /// Accepts terms and settles them in one transaction. The proposal's allocations fund their legs, and this party's
+    /// positions fund its remaining legs. If a leg has several allocations, the one that expires last is used, and the
+    /// others stay locked.
     ///
     /// # Errors
     /// Returns the errors of [`Self::transfer`], and also fails if another party has not funded its leg yet.

@@ -98,8 +98,8 @@ pub trait Strategy: Send + Sync + Debug + 'static {
     /// request. If the request then settles, its transaction stays in the outbox (if configured) for recovery after a
     /// restart.
     ///
-    /// Repeating a payment pays twice, and repeating a proposal locks funds twice. Use [`Self::pay_as`] or [`Self::settle_as`] for
-    /// requests that may be retried.
+    /// Repeating a payment pays twice, and repeating a proposal locks funds twice. Use [`Self::pay_as`] or
+    /// [`Self::settle_as`] for requests that may be retried.
     fn settle(&self, request: Request) -> Settlement;
 
     /// Makes a payment at most once, however often it is repeated with this reference. See [`Self::settle_as`].
@@ -209,7 +209,8 @@ pub enum OpenFault {
 }
 
 /// Opens a strategy for a key. Before that, resolves the transactions that an earlier process left in the outbox, and
-/// removes those with a definite outcome. An application that wants to know the outcomes calls [`Outbox::recover`] first.
+/// removes those with a definite outcome. An application that wants to know the outcomes calls [`Outbox::recover`]
+/// first.
 ///
 /// # Errors
 /// If no node responds before the client's deadline, or the outbox cannot be read.

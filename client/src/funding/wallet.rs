@@ -80,8 +80,8 @@ impl WalletInner {
 }
 
 impl Wallet {
-    /// Opens a wallet for these parties and waits until it is up to date. On a private ledger, call [`Client::read_for`] or
-    /// [`Client::add_pass`] for each of them first.
+    /// Opens a wallet for these parties and waits until it is up to date. On a private ledger, call
+    /// [`Client::read_for`] or [`Client::add_pass`] for each of them first.
     ///
     /// # Errors
     /// If no node responds in time.
@@ -122,8 +122,8 @@ impl Wallet {
     /// Checks that the wallet's ledger has not been replaced. This makes no request.
     ///
     /// # Errors
-    /// [`crate::LedgerMismatch::OtherIncarnation`] if the ledger was restored from a backup. The wallet then has no outputs,
-    /// balances or proposals. Reconcile your records, and open a new wallet with a new client.
+    /// [`crate::LedgerMismatch::OtherIncarnation`] if the ledger was restored from a backup. The wallet then has no
+    /// outputs, balances or proposals. Reconcile your records, and open a new wallet with a new client.
     pub fn status(&self) -> Result<(), Problem> {
         self.inner.sync_status.borrow().clone()
     }
@@ -259,8 +259,8 @@ impl Wallet {
     /// Sign and submit the transaction, pass its outcome to [`Claim::conclude`], and repeat until this method returns
     /// `None`.
     ///
-    /// `None` means that the free funds are insufficient, or that [`Self::select`] needs at most half of a transaction's
-    /// inputs. The other half is left for a counterparty.
+    /// `None` means that the free funds are insufficient, or that [`Self::select`] needs at most half of a
+    /// transaction's inputs. The other half is left for a counterparty.
     ///
     /// # Errors
     /// If no node responds in time, or the ledger was restored.

@@ -24,11 +24,12 @@ use crate::{Client, Signer};
 /// A handle for making payments and trades as one party. Clones share their state, and any number of calls can run
 /// concurrently.
 ///
-/// Every write takes a reference of 1 to 140 bytes, which must be unique for the party. References that look the same, for
-/// example because they differ only in Unicode normalisation, count as one. See the [guarantees](super#guarantees), and
-/// [`super::ErrorKind`] for the errors that all writes share.
+/// Every write takes a reference of 1 to 140 bytes, which must be unique for the party. References that look the same,
+/// for example because they differ only in Unicode normalisation, count as one. See the [guarantees](super#guarantees),
+/// and [`super::ErrorKind`] for the errors that all writes share.
 ///
-/// In the examples, Alice holds 1,000 USD and Bob holds 50 BOND. `purchase` and `sale` are their sides of a [`super::Trade`].
+/// In the examples, Alice holds 1,000 USD and Bob holds 50 BOND. `purchase` and `sale` are their sides of a
+/// [`super::Trade`].
 #[derive(Clone)]
 pub struct Account {
     pub(super) state: Arc<AccountState>,

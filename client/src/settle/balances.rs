@@ -116,7 +116,8 @@ impl Account {
 }
 
 impl Balance {
-    /// The amount that the party can spend, including the funds of expired proposals and the funds that open swaps reserve.
+    /// The amount that the party can spend, including the funds of expired proposals and the funds that open swaps
+    /// reserve.
     ///
     /// ```
     /// # client::example!(alice, usd => {
@@ -141,7 +142,7 @@ impl Balance {
         &self.locked
     }
 
-    /// The sum of the available and locked amounts. The [`super::Event::balance_changes`] of all events add up to this
+    /// The sum of the available and locked amounts. The [`super::Event::changes`] of all events add up to this
     /// total.
     ///
     /// ```

@@ -222,8 +222,8 @@ impl Ledger {
         .timeout(DEFAULT_TIMEOUT)
     }
 
-    /// Creates an empty ledger for tests, which applies the production rules. Its clock is stopped at the current time. To
-    /// advance the clock or inject faults, use [`LedgerBuilder::local`].
+    /// Creates an empty ledger for tests, which applies the production rules. Its clock is stopped at the current time.
+    /// To advance the clock or inject faults, use [`LedgerBuilder::local`].
     ///
     /// ```
     /// # client::example!(=> {
@@ -241,8 +241,8 @@ impl Ledger {
         Self::builder("in-memory").local(&local).connect().await
     }
 
-    /// Opens the account of the party that `signer` signs for: a [`crate::Key`], or your own [`Signer`]. Open it once and clone
-    /// it, so that concurrent calls can share transactions.
+    /// Opens the account of the party that `signer` signs for: a [`crate::Key`], or your own [`Signer`]. Open it once
+    /// and clone it, so that concurrent calls can share transactions.
     ///
     /// ```
     /// # client::example!(ledger => {

@@ -29,8 +29,8 @@ type PartyIdPrefix = [u8; 12];
 /// The sort key of a cursor or event within one ledger history: batch, event and party.
 pub(super) type SortKey = (u64, (Sequence, u16), PartyIdPrefix);
 
-/// A position in the log. Store it as text of at most 256 characters, and parse it after a restart. It identifies the ledger's
-/// history, so resuming from it fails if the ledger has been restored from a backup.
+/// A position in the log. Store it as text of at most 256 characters, and parse it after a restart. It identifies the
+/// ledger's history, so resuming from it fails if the ledger has been restored from a backup.
 ///
 /// ```
 /// # client::example!(ledger, alice => {
@@ -129,7 +129,8 @@ impl Ledger {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] if the time is in the future, or [`ErrorKind::Pruned`] if it precedes the retained history.
+    /// [`ErrorKind::Invalid`] if the time is in the future, or [`ErrorKind::Pruned`] if it precedes the retained
+    /// history.
     #[compiled_once]
     pub async fn cursor_at_time(&self, time: SystemTime) -> Result<Cursor, Error> {
         self.read_with_retries(self.0.timeout, || self.find_cursor_at_time(to_log_time(time))).await
@@ -188,8 +189,8 @@ impl Ledger {
         })
     }
 
-    /// Checks that the ledger still has the cursor's history, and returns the batch at which a low-level stream resumes.
-    /// [`super::Account::events`] does this itself.
+    /// Checks that the ledger still has the cursor's history, and returns the batch at which a low-level stream
+    /// resumes. [`super::Account::events`] does this itself.
     ///
     /// ```
     /// # client::example!(ledger => {

@@ -50,8 +50,8 @@ pub struct Event {
 }
 
 impl Account {
-    /// Streams the settlements that involve this party, after a cursor or from the start of the log. To process each event
-    /// exactly once, store its cursor in the same database transaction as its effects.
+    /// Streams the settlements that involve this party, after a cursor or from the start of the log. To process each
+    /// event exactly once, store its cursor in the same database transaction as its effects.
     ///
     /// Every change to the party's holdings has an event, even if another tool made the change without a reference.
     ///

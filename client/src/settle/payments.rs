@@ -26,7 +26,8 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// Code 400 if the funds are insufficient, or 401 if open proposals lock them. Funds that arrive during the call may not count.
+    /// Code 400 if the funds are insufficient, or 401 if open proposals lock them. Funds that arrive during the call
+    /// may not count.
     #[compiled_once]
     pub async fn pay(&self, reference: &str, to: Party, amount: Amount) -> Result<Settlement, Error> {
         let payment = PaymentOperation { kind: EventKind::Paid, leg: amount.to_leg(self.party(), to)?, amount };

@@ -15,10 +15,11 @@ use super::write::parse_reference;
 use super::{Account, Asset, Error, ErrorKind, Ledger, Settlement, State, Transfer};
 use crate::verification::verdict::{self, KeySource, ProofVerdict};
 
-/// Verifies a proof offline, and returns the settlement that it proves. **Compare the result's transfers and references with
-/// the ones that you expect**, because the sender chooses which settlement to prove.
+/// Verifies a proof offline, and returns the settlement that it proves. **Compare the result's transfers and references
+/// with the ones that you expect**, because the sender chooses which settlement to prove.
 ///
-/// `trusted` is a [`crate::trust::TrustFile`] or [`verdict::FixedKeys`]. Get the keys from the operator, never from the sender.
+/// `trusted` is a [`crate::trust::TrustFile`] or [`verdict::FixedKeys`]. Get the keys from the operator, never from the
+/// sender.
 ///
 /// ```
 /// # client::example!(local, alice, bob, usd => {
@@ -133,8 +134,8 @@ impl Account {
 }
 
 impl Ledger {
-    /// Waits until the required number of provers have attested the settlement's batch. A settlement is final without this.
-    /// The call relies on a node's list of provers: for an independent check, verify a proof with a trust file.
+    /// Waits until the required number of provers have attested the settlement's batch. A settlement is final without
+    /// this. The call relies on a node's list of provers: for an independent check, verify a proof with a trust file.
     ///
     /// ```
     /// # client::example!(ledger, alice, bob, usd => {

@@ -44,8 +44,8 @@ impl Account {
         .await
     }
 
-    /// Accepts the counterparty's proposal, which settles the trade. The proposal must have the same reference, unless you set
-    /// [`Trade::their_reference`].
+    /// Accepts the counterparty's proposal, which settles the trade. The proposal must have the same reference, unless
+    /// you set [`Trade::their_reference`].
     ///
     /// ```
     /// # client::example!(alice, bob, usd, bond, purchase => {
@@ -63,8 +63,8 @@ impl Account {
         self.write(reference, AcceptProposalOperation(trade.validate_for_party(self.party(), reference)?)).await
     }
 
-    /// Rejects a proposal, named by the proposer's reference or its terms id, and unlocks the proposer's funds. If the proposal
-    /// has already ended without settling, returns that state.
+    /// Rejects a proposal, named by the proposer's reference or its terms id, and unlocks the proposer's funds. If the
+    /// proposal has already ended without settling, returns that state.
     ///
     /// ```
     /// # client::example!(alice, bob, purchase => {
@@ -80,8 +80,8 @@ impl Account {
         self.write(their_reference, CancelProposalOperation { proposer }).await
     }
 
-    /// Withdraws this party's proposal and unlocks its funds. If the proposal has already ended without settling, returns that
-    /// state.
+    /// Withdraws this party's proposal and unlocks its funds. If the proposal has already ended without settling,
+    /// returns that state.
     ///
     /// ```
     /// # client::example!(alice, purchase => {

@@ -68,7 +68,8 @@ impl Account {
     }
 
     /// Waits until this party's proposal has ended, or its countersigned swap has settled. Check the result's
-    /// [state](Settlement::state), because a proposal can end without settling. To follow many trades, use [`Self::events`].
+    /// [state](Settlement::state), because a proposal can end without settling. To follow many trades, use
+    /// [`Self::events`].
     ///
     /// ```
     /// # client::example!(alice, bob, purchase, sale => {

@@ -12,7 +12,8 @@ use ledger::{
 use super::{Amount, Asset};
 use crate::as_netted_payment;
 
-/// A payment, issue or trade that is on the ledger. Two values are equal if they show the same settlement in the same state.
+/// A payment, issue or trade that is on the ledger. Two values are equal if they show the same settlement in the same
+/// state.
 #[derive(Debug, Clone)]
 pub struct Settlement {
     pub(super) kind: Kind,

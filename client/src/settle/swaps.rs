@@ -83,9 +83,9 @@ impl Account {
         self.write(reference, MakeOfferOperation(trade.validate_for_party(self.party(), reference)?)).await
     }
 
-    /// Checks an offer against the trade, signs it, and returns the acceptance for [`Self::complete`]. The counterparty can then
-    /// settle the swap until the offer expires. [`Self::wait`] returns the outcome.
-    /// If this party rotates its keys meanwhile, repeat the call and deliver the new acceptance.
+    /// Checks an offer against the trade, signs it, and returns the acceptance for [`Self::complete`]. The counterparty
+    /// can then settle the swap until the offer expires. [`Self::wait`] returns the outcome. If this party rotates its
+    /// keys meanwhile, repeat the call and deliver the new acceptance.
     ///
     /// ```
     /// # client::example!(alice, bob, purchase, sale => {
@@ -106,9 +106,9 @@ impl Account {
             .await
     }
 
-    /// Checks the acceptance against the trade, adds the last signature and settles the swap. This also works after a restart,
-    /// so the call cannot tell when the offer was made. To refuse a late acceptance from a dishonest counterparty, set
-    /// [`Self::not_after`].
+    /// Checks the acceptance against the trade, adds the last signature and settles the swap. This also works after a
+    /// restart, so the call cannot tell when the offer was made. To refuse a late acceptance from a dishonest
+    /// counterparty, set [`Self::not_after`].
     ///
     /// ```
     /// # client::example!(alice, bob, purchase, sale => {
@@ -120,9 +120,10 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// Code 441 if the acceptance differs from the trade. Code 442 if the offer has expired, or another process has spent the
-    /// reserved funds: start again at [`Self::offer`] with the same reference. [`ErrorKind::OutcomeUnknown`] if the counterparty
-    /// has rotated its keys since it signed: repeat the call with its new acceptance, or after the offer has expired.
+    /// Code 441 if the acceptance differs from the trade. Code 442 if the offer has expired, or another process has
+    /// spent the reserved funds: start again at [`Self::offer`] with the same reference. [`ErrorKind::OutcomeUnknown`]
+    /// if the counterparty has rotated its keys since it signed: repeat the call with its new acceptance, or after the
+    /// offer has expired.
     #[compiled_once]
     pub async fn complete(&self, reference: &str, trade: &Trade, acceptance: &[u8]) -> Result<Settlement, Error> {
         let acceptance = SwapAcceptance::decode(acceptance).map_err(Error::from_swap_fault)?;

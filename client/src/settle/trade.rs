@@ -8,8 +8,8 @@ use super::write::{CommittedTransaction, WriteCallContext, parse_reference};
 use super::{Amount, Error, Settlement, Transfer};
 use crate::ReferenceForms;
 
-/// An exchange with a counterparty, in which both transfers happen or neither does. Each party states its own side, and the
-/// trade settles only if the two sides match.
+/// An exchange with a counterparty, in which both transfers happen or neither does. Each party states its own side, and
+/// the trade settles only if the two sides match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub struct Trade {

@@ -270,8 +270,8 @@ impl LocalLedgerState {
         Some(update)
     }
 
-    /// Returns the events of a batch that concern `parties` and have terms or a reference, or `None` if the batch does
-    /// not exist yet.
+    /// Returns the events of a batch that concern `parties` and have terms or a reference, or `None` if the batch is
+    /// pruned or does not exist yet.
     pub(super) fn batch_events(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchEvents> {
         let BatchChanges { head, events } = self.batch_changes(batch, parties, with_unattributed)?;
         let explicit_events =

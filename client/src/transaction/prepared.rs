@@ -447,8 +447,8 @@ impl SignedTransaction {
         received.into_transaction().body.notes.into_iter().filter_map(reference).collect()
     }
 
-    /// The ids of the terms that the transaction settles, in order. **Payments have no terms and are not listed:** identify them
-    /// by [`Self::references`].
+    /// The ids of the terms that the transaction settles, in order. **Payments have no terms and are not listed:**
+    /// identify them by [`Self::references`].
     #[must_use]
     pub fn settles(&self) -> Vec<TermsId> {
         let Ok(received) = ReceivedTransaction::decode(&self.bytes) else { return Vec::new() };

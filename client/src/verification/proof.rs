@@ -240,8 +240,8 @@ fn log_roots_sorted_by_size(attestation: &Attestation, receipt: &Receipt) -> [(S
 }
 
 impl Client {
-    /// Collects the proof of a transaction, with the attestations that exist so far. A REFUTED or INCONCLUSIVE attestation is
-    /// omitted once its key has been removed and another prover has proved the batch.
+    /// Collects the proof of a transaction, with the attestations that exist so far. A REFUTED or INCONCLUSIVE
+    /// attestation is omitted once its key has been removed and another prover has proved the batch.
     ///
     /// # Errors
     /// If no node responds in time, or the transaction has not been sequenced or was pruned.

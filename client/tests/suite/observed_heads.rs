@@ -20,7 +20,8 @@ use seams::sync::Mutex;
 
 use crate::support::{describe_outcome, key, quantity, symbol};
 
-/// An endpoint that counts requests for heads. Its update streams are silent, so that they do not refresh the client's head.
+/// An endpoint that counts requests for heads. Its update streams are silent, so that they do not refresh the client's
+/// head.
 #[derive(Debug, Clone)]
 struct CountingEndpoint(Arc<Mutex<EndpointState>>);
 

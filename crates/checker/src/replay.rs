@@ -210,7 +210,8 @@ impl Replay {
     }
 
     /// Returns a snapshot from which [`Self::from_snapshot`] can resume. Returns `None` in the middle of a batch, or if
-    /// part of the history is archived. To save a replay with archived history, use [`crate::checkpoint::write`].
+    /// part of the history is archived. To save a replay with archived history, use
+    /// [`crate::checkpoint::write_checkpoint`].
     #[must_use]
     pub fn snapshot(&self) -> Option<Snapshot> {
         if self.archive().is_some() { None } else { self.in_memory_snapshot() }
@@ -480,7 +481,8 @@ impl Replay {
                         return Err(violation(Invariant::Completeness, message).into());
                     }
                     (HistoryCoverage::AssumedFromEvidence, _) => continue,
-                    // The output must be absent before the chunk, because the transaction that creates it is in this chunk.
+                    // The output must be absent before the chunk, because the transaction that creates it is in this
+                    // chunk.
                     (_, OutputStatus::Unknown | OutputStatus::Known(Fate::Absent))
                         if positions.contains_key(&output.origin.transaction) =>
                     {

@@ -1,8 +1,8 @@
 //! JSON representations (views) of the ledger's types, for the HTTP API and the command line's `--json` output. The
 //! OpenAPI document is generated from these views.
 //!
-//! Identifiers are hexadecimal strings. Quantities are strings as well, because they are 128-bit integers, which JSON readers
-//! would round. Times are milliseconds since 1970. Anything that can be verified includes its canonical bytes.
+//! Identifiers are hexadecimal strings. Quantities are strings as well, because they are 128-bit integers, which JSON
+//! readers would round. Times are milliseconds since 1970. Anything that can be verified includes its canonical bytes.
 //!
 //! This crate deliberately contains no HTTP routes and no JSON parsing.
 

@@ -72,7 +72,8 @@ pub(crate) struct PooledSession {
     pub(crate) key_handles: BTreeMap<Uri, ObjectHandle>,
 }
 
-/// Closes this process's sessions, which some HSMs would otherwise keep after its exit. A key reconnects if it is used again.
+/// Closes this process's sessions, which some HSMs would otherwise keep after its exit. A key reconnects if it is used
+/// again.
 ///
 /// Returns false if a call hangs. The module's exit handlers may then hang as well.
 pub fn close_sessions() -> bool {

@@ -27,7 +27,8 @@ pub struct TableFile {
 
 /// Makes a database record the CRC32C of every SST file that it writes.
 pub fn enable_file_checksums(options: &mut Options) {
-    // SAFETY: `options` is borrowed exclusively. It copies the factory's shared pointer, so the wrapper can be destroyed.
+    // SAFETY: `options` is borrowed exclusively. It copies the factory's shared pointer, so the wrapper can be
+    // destroyed.
     unsafe {
         let factory = ffi::rocksdb_file_checksum_gen_crc32c_factory_create();
         ffi::rocksdb_options_set_file_checksum_gen_factory(options.as_raw_ptr(), factory);
@@ -40,8 +41,8 @@ pub fn enable_file_checksums(options: &mut Options) {
 /// # Errors
 /// Returns RocksDB's error message if the files cannot be listed.
 pub fn table_files(database: &DB) -> Result<Vec<TableFile>, String> {
-    // SAFETY: `database` outlives the call, which is thread-safe. `list` is used only if there was no error, only with indexes
-    // below its count, and not after it is destroyed.
+    // SAFETY: `database` outlives the call, which is thread-safe. `list` is used only if there was no error, only with
+    // indexes below its count, and not after it is destroyed.
     unsafe {
         let options = ffi::rocksdb_livefiles_storage_info_options_create();
         ffi::rocksdb_livefiles_storage_info_options_set_include_checksum_info(options, 1);
@@ -74,8 +75,9 @@ pub fn verify_blocks(database: &DB) -> Result<(), String> {
 /// # Safety
 /// `list` must be valid, and `index` below its count.
 unsafe fn table_file_at_index(list: *const ffi::rocksdb_livefiles_storage_info_t, index: usize) -> TableFile {
-    // SAFETY: the strings belong to `list`. The checksum is four raw bytes that may include zeros, so it is not read as a C string.
-    // Even if a MANIFEST held a shorter value, the read would stay inside the inline buffer of its `std::string`.
+    // SAFETY: the strings belong to `list`. The checksum is four raw bytes that may include zeros, so it is not read as
+    // a C string. Even if a MANIFEST held a shorter value, the read would stay inside the inline buffer of its
+    // `std::string`.
     unsafe {
         let name = CStr::from_ptr(ffi::rocksdb_livefiles_storage_info_relative_filename(list, index));
         let function = CStr::from_ptr(ffi::rocksdb_livefiles_storage_info_file_checksum_func_name(list, index));

@@ -1,4 +1,5 @@
-//! Counters and histograms for the hot path. Recording costs one or two atomic additions: no lock, no look-up, no allocation.
+//! Counters and histograms for the hot path. Recording costs one or two atomic additions: no lock, no look-up, no
+//! allocation.
 //!
 //! Metric names, labels and formats are deliberately left to the crates that export the metrics, such as `node`.
 

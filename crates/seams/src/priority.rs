@@ -1,10 +1,11 @@
 //! CPU priorities, which make background work yield to the commit path.
 //!
-//! A priority is a nice value relative to that of the process. Work at a lower priority uses any idle core at full speed, and keeps a
-//! guaranteed share when all cores are busy. See docs/decisions/0022-maintenance-runs-at-a-lower-priority.md.
+//! A priority is a nice value relative to that of the process. Work at a lower priority uses any idle core at full
+//! speed, and keeps a guaranteed share when all cores are busy. See
+//! docs/decisions/0022-maintenance-runs-at-a-lower-priority.md.
 //!
-//! An unprivileged thread cannot raise its priority again, and new threads inherit it. Work at a lower priority must therefore not
-//! start jobs on a shared pool, which may create a thread for them.
+//! An unprivileged thread cannot raise its priority again, and new threads inherit it. Work at a lower priority must
+//! therefore not start jobs on a shared pool, which may create a thread for them.
 
 use std::panic::resume_unwind;
 use std::sync::LazyLock;
@@ -49,7 +50,8 @@ impl Priority {
         }
     }
 
-    /// Runs blocking work at this priority, and waits for it. This starts a thread, so the work should take a millisecond or more.
+    /// Runs blocking work at this priority, and waits for it. This starts a thread, so the work should take a
+    /// millisecond or more.
     ///
     /// # Panics
     /// If `work` panics, the panic is propagated to the caller.

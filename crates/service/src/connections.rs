@@ -150,7 +150,8 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// The bytes that have arrived on the connection so far, including those of incomplete messages. The count wraps around.
+    /// The bytes that have arrived on the connection so far, including those of incomplete messages. The count wraps
+    /// around.
     pub fn received_bytes(&self) -> usize {
         self.received_bytes.load(Ordering::Relaxed)
     }

@@ -1,7 +1,8 @@
 //! Process settings, each of which can be given as a flag, an environment variable or a key in a TOML file.
 //!
-//! A flag overrides the environment, the environment overrides the file, and the file overrides the default. A role declares its
-//! settings with [`settings!`](crate::settings!), where every value is optional, and converts them to a complete configuration.
+//! A flag overrides the environment, the environment overrides the file, and the file overrides the default. A role
+//! declares its settings with [`settings!`](crate::settings!), where every value is optional, and converts them to a
+//! complete configuration.
 
 mod lists;
 mod sizes;

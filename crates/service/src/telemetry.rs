@@ -94,8 +94,8 @@ pub fn flush() {
     LOG_QUEUE.wait_until_written(FLUSH_TIMEOUT);
 }
 
-/// Prints the last message of a process to standard error, after its log. Unlike `eprintln!`, it returns even if the log
-/// collector has stalled.
+/// Prints the last message of a process to standard error, after its log. Unlike `eprintln!`, it returns even if the
+/// log collector has stalled.
 pub fn print_exit_message(message: &str) {
     if HAS_WRITER_THREAD.get() == Some(&true) {
         LOG_QUEUE.push(format!("{message}\n").into_bytes());

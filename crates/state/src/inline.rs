@@ -1,7 +1,7 @@
 //! Applies small bundles directly on the calling thread without blocking, which saves two thread switches per commit.
 //!
-//! The effects of a bundle can be computed while its entry is still being replicated. They depend only on the entry and on the state
-//! before it, so they remain valid until another entry is applied.
+//! The effects of a bundle can be computed while its entry is still being replicated. They depend only on the entry and
+//! on the state before it, so they remain valid until another entry is applied.
 
 use bytes::Bytes;
 use injected_bugs::{InjectedBug, is_injected};
@@ -24,7 +24,7 @@ const INLINE_BUNDLE_BYTES_MAX: usize = 24 * 1024;
 #[derive(Debug)]
 pub(super) struct PrecomputedEntry {
     encoded_log_entry: Bytes,
-    /// The log position of the state that the effects were computed from.
+    /// The Raft position of the state that the effects were computed from.
     base_state_raft_position: Option<Vec<u8>>,
     /// The bundle's effects, or `None` if the bundle cannot be applied inline.
     computed_bundle: Option<ComputedBundle>,

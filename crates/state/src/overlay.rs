@@ -36,7 +36,7 @@ const DOUBLE_SPEND_BUGS: [InjectedBug; 3] =
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
     pub(super) unspent_changes: HashMap<OutputId, UnspentChange>,
-    /// An index of `unspent` by owner, built at the first query.
+    /// An index of `unspent_changes` by owner, built at the first query.
     owner_index: OnceLock<OwnerIndex>,
     was_owner_index_queried: AtomicBool,
     /// An index of new allocations by terms and by party, built at the first query.

@@ -6,8 +6,8 @@
 //! | `policy/`, party, revision from 1 | a committed change, with the state after it |
 //! | `policy/`, party, 2^64 − 1 | the party's current state |
 //!
-//! Invariants: the summary's digest covers every record, and a party's current state is that of its last record. Both are checked
-//! whenever tables are opened, because a missing row would revive a retired key.
+//! Invariants: the summary's digest covers every record, and a party's current state is that of its last record. Both
+//! are checked whenever tables are opened, because a missing row would revive a retired key.
 
 mod index;
 

@@ -19,8 +19,8 @@ use seams::{Entropy, next_u64};
 
 use super::{AppliedEntry, EntryResult, LedgerState, StateFault};
 
-/// The prefix of a log entry that holds a [`DiskRegistryUpdate`]: the protocol version, a zero log time, and the first tag
-/// that [`ledger::entry::LogPayload`] does not use.
+/// The prefix of a log entry that holds a [`DiskRegistryUpdate`]: the protocol version, a zero log time, and the first
+/// tag that [`ledger::entry::LogPayload`] does not use.
 const LOG_ENTRY_PREFIX: [u8; 10] = [Protocol::REGISTRY.number(), 0, 0, 0, 0, 0, 0, 0, 0, 3];
 
 /// A random id that is assigned when a cluster is created or restored. It distinguishes clusters even if they have the

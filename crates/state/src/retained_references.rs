@@ -1,4 +1,5 @@
-//! The rows that are retained from a pruned batch until the reference retention period ends ([`ledger::reference_retention`]).
+//! The rows that are retained from a pruned batch until the reference retention period ends
+//! ([`ledger::reference_retention`]).
 //!
 //! | Key in `Transactions` | Value |
 //! |---|---|

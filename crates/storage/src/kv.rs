@@ -96,8 +96,9 @@ pub trait KvStore: Send + Sync + Debug + 'static {
         Vec::new()
     }
 
-    /// Reads up to `length` bytes of a cache file. A missing file is empty. Cache files hold data that can be derived from the
-    /// tables. They are not part of snapshots, and may be lost, outdated or corrupt, so their reader has to verify them.
+    /// Reads up to `length` bytes of a cache file. A missing file is empty. Cache files hold data that can be derived
+    /// from the tables. They are not part of snapshots, and may be lost, outdated or corrupt, so their reader has to
+    /// verify them.
     ///
     /// # Errors
     /// The disk fails. The store remains usable.
@@ -267,8 +268,8 @@ impl Debug for RowExpiry {
 pub struct WriteOptions<'a> {
     /// Expected size of all keys and values, in bytes.
     pub estimated_bytes: usize,
-    /// A callback that runs between the write batches of a large write. It may sleep to yield the CPU if no caller is waiting
-    /// for the write.
+    /// A callback that runs between the write batches of a large write. It may sleep to yield the CPU if no caller is
+    /// waiting for the write.
     pub pause_between_write_batches: &'a dyn Fn(WriteProgress),
 }
 

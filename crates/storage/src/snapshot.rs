@@ -71,8 +71,8 @@ pub trait SnapshotSink: Send + Debug {
     /// Verifies every file against the manifest, then replaces the whole content atomically. Durable when it returns.
     ///
     /// # Errors
-    /// [`StorageFault::SnapshotMismatch`] if a file differs from the manifest or is corrupt. After any fault the old content
-    /// remains.
+    /// [`StorageFault::SnapshotMismatch`] if a file differs from the manifest or is corrupt. After any fault the old
+    /// content remains.
     fn finish(self: Box<Self>) -> Result<(), StorageFault>;
 }
 

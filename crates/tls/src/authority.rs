@@ -198,7 +198,8 @@ impl Authority {
     }
 }
 
-/// Whether the first certificate in a file is valid for all of these host names and IP addresses. An unreadable file is valid for none.
+/// Whether the first certificate in a file is valid for all of these host names and IP addresses. An unreadable file is
+/// valid for none.
 #[must_use]
 pub fn is_valid_for_names(certificate: &Path, names: &[String]) -> bool {
     let Ok(encoded) = CertificateDer::from_pem_file(certificate) else { return false };

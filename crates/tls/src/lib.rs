@@ -5,7 +5,8 @@
 //!                                                    └► Connector: outgoing connections to an expected role
 //! ```
 //!
-//! All outgoing connections, including those without TLS, share the name lookups and the address selection of [`Dialler`].
+//! All outgoing connections, including those without TLS, share the name lookups and the address selection of
+//! [`Dialler`].
 //!
 //! Invariants:
 //! 1. Only TLS 1.3. Sessions are never resumed, so every connection presents its certificates.

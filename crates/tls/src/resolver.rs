@@ -1,7 +1,8 @@
 //! Host name lookups, shared by all connections of the process.
 //!
-//! Lookups use the system resolver, so that `/etc/hosts`, NSS modules and search domains apply. That call blocks and cannot be
-//! cancelled. It therefore runs on a detached thread: tokio's blocking pool would delay the exit of the process.
+//! Lookups use the system resolver, so that `/etc/hosts`, NSS modules and search domains apply. That call blocks and
+//! cannot be cancelled. It therefore runs on a detached thread: tokio's blocking pool would delay the exit of the
+//! process.
 //!
 //! Invariants:
 //! 1. A name has at most one pending lookup, which continues when its callers give up.
@@ -246,7 +247,8 @@ impl HostResolver {
         }
     }
 
-    /// The addresses in the order in which to try them: alternating families (RFC 8305, section 4), and recent failures last.
+    /// The addresses in the order in which to try them: alternating families (RFC 8305, section 4), and recent failures
+    /// last.
     pub(crate) fn addresses_in_dial_order(&self, port: u16) -> Vec<SocketAddr> {
         let (state, mut counts) = (self.state.borrow(), [0_usize; 2]);
         let rank = |mut address: SocketAddr| {

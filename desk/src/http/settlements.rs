@@ -213,7 +213,8 @@ pub(super) struct ProofView {
     canonical: String,
     /// The descriptions (name and decimals) of the settlement's assets, signed by the nodes, in hexadecimal.
     descriptions: String,
-    /// The signing policies that authorised the transactions, signed by the nodes, in hexadecimal. Present in version 3.
+    /// The signing policies that authorised the transactions, signed by the nodes, in hexadecimal. Present in version
+    /// 3.
     #[serde(skip_serializing_if = "Option::is_none")]
     policies: Option<String>,
 }

@@ -41,8 +41,8 @@ pub struct TradeFileReadOptions {
     pub mapping_overrides: FileMapping,
     /// The saved mapping (stored options for reading a trade file) that the caller selected by name.
     pub selected_mapping: Option<NamedMapping>,
-    /// All saved mappings (stored options for reading trade files). If `mapping` is `None`, the mapping saved for this
-    /// file's header is used.
+    /// All saved mappings (stored options for reading trade files). If `selected_mapping` is `None`, the mapping saved
+    /// for this file's header is used.
     pub saved_mappings: Vec<NamedMapping>,
     /// Recognises party and asset names in columns that have no assigned meaning.
     pub name_resolver: Option<Arc<dyn NameResolver>>,

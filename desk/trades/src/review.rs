@@ -94,11 +94,12 @@ pub fn review_trade_file<R: Read + Seek>(
 }
 
 impl Workbook {
-    /// Scans one sheet of the workbook to determine its layout and conventions, like [`review`]. `unpacked` is the
-    /// output of [`crate::unpack`], and must also be passed to the methods of the returned [`ReviewedTradeFile`].
+    /// Scans one sheet of the workbook to determine its layout and conventions, like [`review_trade_file`]. `unpacked`
+    /// is the output of [`crate::unpack`], and must also be passed to the methods of the returned
+    /// [`ReviewedTradeFile`].
     ///
     /// # Errors
-    /// Fails in the same cases as [`review`], and if the choice of sheet is ambiguous.
+    /// Fails in the same cases as [`review_trade_file`], and if the choice of sheet is ambiguous.
     pub fn review<R: Read + Seek>(
         &self,
         unpacked: R,

@@ -20,7 +20,7 @@ const DIGITS_MAX: usize = 50;
 /// change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MinorUnits {
-    /// The high part. The value is `high * BASE + low`, where `0 <= low < BASE`.
+    /// The value is `high_part * LOW_PART_MODULUS + low_part`, where `0 <= low_part < LOW_PART_MODULUS`.
     high_part: i128,
     low_part: i128,
 }
@@ -35,8 +35,8 @@ impl MinorUnits {
 
     /// Converts the amount to an `i128`, or returns `None` if it does not fit.
     pub fn to_i128(self) -> Option<i128> {
-        // For a negative value, move one `LOW_PART_MODULUS` between the two parts, because `high * BASE` can overflow
-        // even though the total fits.
+        // For a negative value, move one `LOW_PART_MODULUS` between the two parts, because
+        // `high_part * LOW_PART_MODULUS` can overflow even though the total fits.
         let borrowed = i128::from(self.high_part < 0);
         (self.high_part + borrowed)
             .checked_mul(LOW_PART_MODULUS)?

@@ -48,8 +48,8 @@ impl MerkleLog {
         &self.frontier
     }
 
-    /// Appends leaves in order and returns the tiles that they complete. The caller has to store these tiles before this
-    /// log's new state, or together with it.
+    /// Appends leaves in order and returns the tiles that they complete. The caller has to store these tiles before
+    /// this log's new state, or together with it.
     ///
     /// # Panics
     ///

@@ -33,7 +33,8 @@ pub enum PublicKey {
 }
 
 impl PublicKey {
-    /// Reads a P-256 key from a compressed or uncompressed SEC 1 point. Returns `None` if the point is not on the curve.
+    /// Reads a P-256 key from a compressed or uncompressed SEC 1 point. Returns `None` if the point is not on the
+    /// curve.
     #[must_use]
     pub fn from_p256_point(point: &[u8]) -> Option<Self> {
         let (prefix, x) = match point {
@@ -157,7 +158,8 @@ impl UnverifiedSignature {
     }
 }
 
-/// A P-256 private key in memory, for tests and benchmarks. Its signatures are randomised, so simulations cannot use it.
+/// A P-256 private key in memory, for tests and benchmarks. Its signatures are randomised, so simulations cannot use
+/// it.
 #[derive(Debug, Clone)]
 pub struct P256Key {
     key_pair: Arc<EcdsaKeyPair>,

@@ -191,7 +191,8 @@ impl Policy {
     }
 }
 
-/// Identifies one version of a party's policy. Setting the same keys again gives a new id, so old signatures stay invalid.
+/// Identifies one version of a party's policy. Setting the same keys again gives a new id, so old signatures stay
+/// invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub struct PolicyId {

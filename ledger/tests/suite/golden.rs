@@ -1,5 +1,5 @@
-//! Pins the canonical encoding and the identifiers to fixed bytes. A difference here changes the protocol: existing logs,
-//! signatures and auditors' copies become invalid.
+//! Pins the canonical encoding and the identifiers to fixed bytes. A difference here changes the protocol: existing
+//! logs, signatures and auditors' copies become invalid.
 
 use std::fmt::Debug;
 

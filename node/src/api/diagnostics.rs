@@ -1,7 +1,8 @@
 //! The diagnostics that `seriatim doctor` reads through one node: every member's status, and the latest reports from
 //! the backup process and the provers.
 //!
-//! Reports are held in memory only. Each process repeats its report every few seconds, so a restarted node soon has one again.
+//! Reports are held in memory only. Each process repeats its report every few seconds, so a restarted node soon has one
+//! again.
 
 use std::collections::BTreeMap;
 use std::sync::MutexGuard;

@@ -47,12 +47,12 @@ const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct FairQueue {
     bulk_queue_permits: Arc<Semaphore>,
-    /// The gateway's main queue counts as busy when at most this number of permits is free. Only then may small
+    /// The gateway's bulk queue counts as busy when at most this number of permits is free. Only then may small
     /// requests bypass it, because using a second queue under light load would double the number of bundles.
     busy_threshold_free_permits: usize,
     low_latency_queue_permits: Arc<Semaphore>,
     /// The permits that [`Self::adjust_extra_permits`] has added to the base capacity of the gateway's two queues:
-    /// first the main queue, then the low-latency queue.
+    /// first the bulk queue, then the low-latency queue.
     extra_permits_by_lane: Mutex<[usize; 2]>,
     /// Bounds the total size of the unary (non-streaming) requests that are waiting for admission. The capacity equals
     /// the gateway's limit on queued transactions.
@@ -245,7 +245,7 @@ pub(super) fn split_request(request: wire::SubmitRequest, arrival: &Arrival) -> 
 }
 
 /// Returns the number of permits that a submission needs: one per transaction or per 4 KiB, whichever is more. The
-/// result is capped at the base capacity of the gateway's main queue.
+/// result is capped at the base capacity of the gateway's bulk queue.
 fn permits_for_submission(submission: &wire::Submission) -> u32 {
     let bytes = submission.transactions.iter().map(Bytes::len).fold(0, usize::saturating_add);
     let by_bytes = saturating::to_u32(bytes.div_ceil(BYTES_PER_ADMISSION_PERMIT));

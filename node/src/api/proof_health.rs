@@ -11,7 +11,8 @@ use state::{LedgerState, ProofProgress};
 
 use super::Api;
 
-/// The age at which an unattested or unarchived batch raises a warning. The alert `SeriatimProofLags` has the same threshold.
+/// The age at which an unattested or unarchived batch raises a warning. The alert `SeriatimProofLags` has the same
+/// threshold.
 const BATCH_OVERDUE_AGE: Duration = Duration::from_secs(300);
 const RUNBOOK_PATH: &str = "docs/runbooks/proof-alarms.md";
 

@@ -16,8 +16,8 @@ use super::Api;
 const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Api {
-    /// Activates all protocol versions up to the newest one that this node supports, one after another. Safe to repeat: it
-    /// continues where it stopped.
+    /// Activates all protocol versions up to the newest one that this node supports, one after another. Safe to repeat:
+    /// it continues where it stopped.
     ///
     /// # Errors
     /// Fails if a member does not support the version or does not respond, or no leader confirms the change.

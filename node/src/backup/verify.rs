@@ -211,7 +211,8 @@ impl Backup {
         Ok(records)
     }
 
-    /// Copies the snapshot into an empty directory and opens it, without replaying later batches or verifying signatures.
+    /// Copies the snapshot into an empty directory and opens it, without replaying later batches or verifying
+    /// signatures.
     ///
     /// # Errors
     /// Fails if a file differs from the manifest, or the directory cannot be written.
@@ -278,7 +279,8 @@ impl Backup {
         move |done| progress(done, total.max(done))
     }
 
-    /// Copies the files into a new database in `target`, owned by `identity`, and verifies the files and the state in them.
+    /// Copies the files into a new database in `target`, owned by `identity`, and verifies the files and the state in
+    /// them.
     pub(super) fn copy_and_roll_forward(
         &self,
         target: &Path,

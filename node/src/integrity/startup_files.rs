@@ -1,4 +1,5 @@
-//! Checks the small files that a node reads only at startup, so that an operator can restore them before the next restart.
+//! Checks the small files that a node reads only at startup, so that an operator can restore them before the next
+//! restart.
 //!
 //! A running node does not need its startup files, so a faulty file triggers neither a repair nor a leadership
 //! transfer, and the fault is not persisted.

@@ -1,8 +1,9 @@
 //! The requests with which a node with corrupt tables queries its peers and acquires the repair lease. They use
 //! [`Method::Status`]. A peer on an older release treats them as ordinary probes, and is considered unavailable.
 //!
-//! Each node grants the repair lease to one node at a time. A planned repair needs it from a majority of the voters, not counting
-//! the node itself, so two planned repairs do not overlap. The lease protects availability only: no commit depends on it.
+//! Each node grants the repair lease to one node at a time. A planned repair needs it from a majority of the voters,
+//! not counting the node itself, so two planned repairs do not overlap. The lease protects availability only: no commit
+//! depends on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -55,7 +55,8 @@ pub(super) struct FollowerObservation {
     pub(super) is_catching_up: bool,
 }
 
-/// The parameters of a replication trial, in which each voter must store `bytes` on its peers within `time_limit`.
+/// The parameters of a replication trial, in which each voter must store `payload_bytes` on its peers within
+/// `time_limit`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReplicationTrialPlan {
     pub(super) payload_bytes: u32,
@@ -180,8 +181,8 @@ pub(super) fn decide_leader_action(observed: &LeaderObservations) -> LeaderActio
 }
 
 impl LeaderObservations {
-    /// Whether every majority includes a voter that is catching up. Another leader would have to wait for that voter too, and
-    /// would restart its snapshot transfer.
+    /// Whether every majority includes a voter that is catching up. Another leader would have to wait for that voter
+    /// too, and would restart its snapshot transfer.
     fn is_quorum_catching_up(&self) -> bool {
         let ready = self.followers.values().filter(|it| !it.is_catching_up).count();
         ready < self.followers.len() && (ready + 1) * 2 <= self.voter_count

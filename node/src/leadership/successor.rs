@@ -24,8 +24,8 @@ pub(crate) const LEADERSHIP_OFFER_PREFIX: MessagePrefix = MessagePrefix(b"\xffle
 /// `PREFERRED_TRANSFER_BACKOFF`.
 const URGENT_TRANSFER_BACKOFF: Duration = Duration::from_secs(5);
 const PREFERRED_TRANSFER_BACKOFF: Duration = Duration::from_secs(60);
-/// The minimum timeout for a leadership offer to a slow voter. The maximum, [`SLOW_VOTER_OFFER_TIMEOUT_MAX`], leaves time for
-/// the transfer during a shutdown.
+/// The minimum timeout for a leadership offer to a slow voter. The maximum, [`SLOW_VOTER_OFFER_TIMEOUT_MAX`], leaves
+/// time for the transfer during a shutdown.
 const SLOW_VOTER_OFFER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const SLOW_VOTER_OFFER_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 

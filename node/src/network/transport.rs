@@ -104,8 +104,8 @@ impl GrpcTransport {
         let reports =
             watch_progress_reports(connection.channel.clone(), self.channels.link_activity.clone(), move || {
                 progress.record_progress();
-                // An empty message notifies the stream's consumer of progress. If the channel is full, the queued messages
-                // have the same effect.
+                // An empty message notifies the stream's consumer of progress. If the channel is full, the queued
+                // messages have the same effect.
                 drop(notices.try_send(Ok(Bytes::new())));
             });
         drop(seams::tasks::spawn(async move {

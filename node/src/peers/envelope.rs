@@ -31,8 +31,8 @@ pub(super) struct Envelope {
     /// Whether the sender has neither an incarnation nor a log. Such a node belongs to no cluster yet, and may request
     /// any cluster's status.
     pub(super) is_sender_empty: bool,
-    /// The fingerprint of the sender's key. Together with `to_key_fingerprint`, it distinguishes clusters that have no incarnation
-    /// yet.
+    /// The fingerprint of the sender's key. Together with `to_key_fingerprint`, it distinguishes clusters that have no
+    /// incarnation yet.
     pub(super) from_key_fingerprint: Fingerprint,
     pub(super) to_key_fingerprint: Option<Fingerprint>,
     /// The sender's advertised address.

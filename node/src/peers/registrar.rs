@@ -1,5 +1,5 @@
-//! Maintains the [`state::Registry`]. The leader records the members' disks in the log, and each node checks its own
-//! disk against the registry.
+//! Maintains the [`state::DiskRegistry`]. The leader records the members' disks in the log, and each node checks its
+//! own disk against the registry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

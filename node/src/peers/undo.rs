@@ -14,7 +14,8 @@ use super::record::NodeRecord;
 use super::{AppliedCluster, Exclusion};
 use crate::data_dir::{LOG_DIRECTORY, ledger_volume, read_data_dir_owner};
 
-/// Clears the removal that is recorded in a data directory. Returns the node id, and whether there was a removal to clear.
+/// Clears the removal that is recorded in a data directory. Returns the node id, and whether there was a removal to
+/// clear.
 ///
 /// # Errors
 /// Fails if the node is running or its own ledger confirms the removal. Also fails if the node was excluded for a

@@ -88,8 +88,8 @@ struct ReplicaRuntime {
 }
 
 impl RunningNode {
-    /// Starts a node. Its servers listen immediately. This returns once the replica runs; a node with an empty disk may have to
-    /// wait for the other members first.
+    /// Starts a node. Its servers listen immediately. This returns once the replica runs; a node with an empty disk may
+    /// have to wait for the other members first.
     ///
     /// # Errors
     /// Fails if the configuration, the stored data or the cluster prevents the node from starting. The error message

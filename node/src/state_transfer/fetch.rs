@@ -94,7 +94,8 @@ struct SignaturePoll {
 /// The information that carries over between attempts to fetch a state.
 #[derive(Debug, Default)]
 pub(crate) struct FetchProgress {
-    /// The number of attempts to fetch from a single exporting node, excluding attempts that only waited for its hashes.
+    /// The number of attempts to fetch from a single exporting node, excluding attempts that only waited for its
+    /// hashes.
     attempt_count: usize,
     are_peers_hashing: bool,
     /// The lowest log index of a state export that this node will accept. It is raised to skip an export that too few
@@ -233,8 +234,8 @@ impl StateFetcher {
         Ok(DownloadableState { log_index: index, plan, addresses: cosigners.reachable_nodes })
     }
 
-    /// Finds a downloadable state on `goal.exporting_node` alone, without co-signers. On a ledger without governors, one
-    /// member is trusted, just as for a Raft snapshot.
+    /// Finds a downloadable state on `goal.exporting_node` alone, without co-signers. On a ledger without governors,
+    /// one member is trusted, just as for a Raft snapshot.
     pub(crate) async fn locate_state_on_exporting_node(
         &self,
         goal: &FetchParameters,

@@ -1,5 +1,5 @@
-//! Tests every decoder of a node and its submit path with mutated valid encodings and random bytes. The properties are those of
-//! the fuzz targets.
+//! Tests every decoder of a node and its submit path with mutated valid encodings and random bytes. The properties are
+//! those of the fuzz targets.
 
 use std::time::Duration;
 

@@ -75,10 +75,10 @@ pub(crate) enum CheckReply {
         start_frontier: Frontier,
         /// The frontiers of the loaded checkpoint and of any newer checkpoints on disk.
         checkpoint_frontiers: Vec<Frontier>,
-        /// The cached results for checked but unattested batches, up to the frontier `start`.
+        /// The cached results for checked but unattested batches, up to `start_frontier`.
         unattested_batches: Vec<CheckedBatch>,
-        /// The reason why the batch that ends at `start` cannot be attested yet. If set, that batch is omitted from
-        /// `unattested_batches`.
+        /// The reason why the batch that ends at `start_frontier` cannot be attested yet. If set, that batch is omitted
+        /// from `unattested_batches`.
         deferral_reason: Option<String>,
     },
     /// The replay could not be restored, or its archive failed.

@@ -2,9 +2,9 @@
 //!
 //! openraft ends a stream after each probe, so the first probes are single calls, which saves a round trip each.
 //!
-//! Our wire format carries no conflict hints, and without one openraft bisects the whole log. Across sites, that delays the first
-//! commit by seconds. Most followers have the last committed entry, so the leader supplies that as the hint. A wrong hint only costs
-//! another probe: openraft counts nothing as replicated until the follower has confirmed it.
+//! Our wire format carries no conflict hints, and without one openraft bisects the whole log. Across sites, that delays
+//! the first commit by seconds. Most followers have the last committed entry, so the leader supplies that as the hint.
+//! A wrong hint only costs another probe: openraft counts nothing as replicated until the follower has confirmed it.
 
 use injected_bugs::{InjectedBug, is_injected};
 use openraft::errors::RPCError;

@@ -7,8 +7,8 @@ use super::connect;
 use crate::check::Property;
 use crate::live::clients::ClientContext;
 
-/// Writes one transaction through each endpoint, and reads it linearizably from the others. Records violations in the context.
-/// Fails if an endpoint does not serve, in which case the caller can retry.
+/// Writes one transaction through each endpoint, and reads it linearizably from the others. Records violations in the
+/// context. Fails if an endpoint does not serve, in which case the caller can retry.
 pub(super) async fn check(context: &ClientContext, access: &Access) -> anyhow::Result<()> {
     // Use a separate client for each endpoint, because a single client refuses endpoints whose cluster incarnations
     // differ.

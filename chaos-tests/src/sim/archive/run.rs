@@ -38,7 +38,8 @@ const TICK: Duration = Duration::from_millis(1);
 const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_millis(900);
 /// The interval between proof checks (invariant 13), and the number of proof checks per retention check (invariant 14).
 const INVARIANT_CHECK_SCHEDULE: (Duration, usize) = (Duration::from_millis(50), 10);
-/// How long provers and pruning may take to catch up after the faults. Both the provers and the backup process back off.
+/// How long provers and pruning may take to catch up after the faults. Both the provers and the backup process back
+/// off.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(360);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 

@@ -1,5 +1,5 @@
-//! Sends the workload's requests to random nodes, and records the responses. It bypasses the SDK, which refuses to send most
-//! invalid requests.
+//! Sends the workload's requests to random nodes, and records the responses. It bypasses the SDK, which refuses to send
+//! most invalid requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -216,7 +216,8 @@ impl PolicyOwner {
         connection.send(transactions).await;
     }
 
-    /// Resubmits a committed transaction with another subset of keys and with a foreign key, before and after a rotation.
+    /// Resubmits a committed transaction with another subset of keys and with a foreign key, before and after a
+    /// rotation.
     async fn send_duplicates(&mut self) {
         let connection = Arc::clone(&self.connection);
         let original = connection.commit_issuance(&self.spend_signers()).await;

@@ -24,7 +24,8 @@ pub(crate) enum ClientFault {
     Kill,
     /// The process is paused while another process repeats its calls.
     Pause,
-    /// A further process with the same keys repeats the writes in flight, works alongside the others, and is then killed.
+    /// A further process with the same keys repeats the writes in flight, works alongside the others, and is then
+    /// killed.
     Duplicate,
 }
 

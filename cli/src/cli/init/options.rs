@@ -9,7 +9,8 @@ use clap::Args;
 use super::deployment::{Deployment, FORMAT_VERSION, Platform};
 use crate::cli::governor_key::GovernorKeys;
 
-/// How long after `init` the nodes may form their cluster. Afterwards, nodes with empty disks cannot create a second ledger.
+/// How long after `init` the nodes may form their cluster. Afterwards, nodes with empty disks cannot create a second
+/// ledger.
 const CLUSTER_FORMATION_TIME_LIMIT: Duration = Duration::from_secs(48 * 3_600);
 
 #[derive(Debug, Default, Args)]
@@ -26,7 +27,8 @@ pub(super) struct DeploymentOptions {
     /// Start of the ledger's name, to which a random suffix is added [default: venue]
     #[arg(long, alias = "cluster", value_name = "NAME")]
     name: Option<String>,
-    /// Public keys of at least three governors, each printed by `seriatim key --governor FILE` on the governor's own machine
+    /// Public keys of at least three governors, each printed by `seriatim key --governor FILE` on the governor's own
+    /// machine
     #[arg(long, value_name = "KEY,…", value_delimiter = ',')]
     governors: Vec<GovernorKeys>,
     /// Number of governors that must sign each change [default: 2]
@@ -36,15 +38,15 @@ pub(super) struct DeploymentOptions {
     /// Helm) or a directory on the first host (package)
     #[arg(long, value_name = "LOCATION")]
     backups: Option<String>,
-    /// File with the object storage's settings as NAME=VALUE lines, such as AWS_ACCESS_KEY_ID [default: use the identity
-    /// of the host or pod]
+    /// File with the object storage's settings as NAME=VALUE lines, such as AWS_ACCESS_KEY_ID [default: use the
+    /// identity of the host or pod]
     #[arg(long, value_name = "FILE", conflicts_with = "no_backups")]
     pub(super) backup_env: Option<PathBuf>,
     /// How long the nodes retain history, or `everything` [default: 12h]
     #[arg(long, value_name = "TIME")]
     keep_history: Option<String>,
-    /// How long the repository keeps every batch and attestation: `forever`, or a period. Pruning waits for this archive
-    /// [default for a new deployment: forever]
+    /// How long the repository keeps every batch and attestation: `forever`, or a period. Pruning waits for this
+    /// archive [default for a new deployment: forever]
     #[arg(long, value_name = "TIME", conflicts_with = "no_backups")]
     keep_log: Option<String>,
     /// The repository whose log is copied into a new --backups location, or `none` [default: the previous location]

@@ -24,7 +24,8 @@ use crate::cli::endpoints::{AdminConnection, Endpoints};
 /// directory for an interrupted first run and creating a new ledger.
 pub(super) const REBUILD_MARKER_FILE: &str = "secrets/rebuilding";
 
-/// Restores the keys and the operator's settings. `deployment.toml` is not written yet, so a failed run can be repeated.
+/// Restores the keys and the operator's settings. `deployment.toml` is not written yet, so a failed run can be
+/// repeated.
 pub(super) fn rebuild_from_offline(
     path: &Path,
     options: &DeploymentOptions,

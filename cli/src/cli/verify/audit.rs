@@ -37,8 +37,9 @@ use summary::{AuditSummary, CoverageFindings};
 /// evidence. If a node is down or returns incorrect data, the command continues with another node. If you use a trust
 /// file, it is updated first, as by `seriatim trust update`.
 ///
-/// A trusted prover's REFUTED or INCONCLUSIVE verdict fails the audit until it is superseded: the replay finds the batch
-/// valid, enough trusted provers have proved it, and the old key has been removed. See docs/runbooks/proof-alarms.md.
+/// A trusted prover's REFUTED or INCONCLUSIVE verdict fails the audit until it is superseded: the replay finds the
+/// batch valid, enough trusted provers have proved it, and the old key has been removed. See
+/// docs/runbooks/proof-alarms.md.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

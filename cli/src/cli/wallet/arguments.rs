@@ -206,7 +206,8 @@ pub(super) enum WalletCommand {
         #[arg(long, value_parser = clap::value_parser!(u8).range(..=i64::from(DECIMALS_MAX)))]
         decimals: u8,
     },
-    /// Add a party (`name bob party1…`), an asset (`name USD@bank`) or a policy key (`name ann ed25519:…`) to the address book, or list its entries
+    /// Add a party (`name bob party1…`), an asset (`name USD@bank`) or a policy key (`name ann ed25519:…`) to the
+    /// address book, or list its entries
     #[command(alias = "names")]
     Name {
         /// The party's name, or SYMBOL@ISSUER
@@ -250,8 +251,8 @@ pub(super) enum WalletCommand {
         receive: DecimalAmount,
         /// Asset that this party receives
         receive_asset: String,
-        /// Time until the proposal expires and can no longer settle, such as 2min; a number without a unit means seconds
-        /// [default: 1h, counted from the request's expiry with --prepare]
+        /// Time until the proposal expires and can no longer settle, such as 2min; a number without a unit means
+        /// seconds [default: 1h, counted from the request's expiry with --prepare]
         #[arg(long, value_name = "TIME", value_parser = parsers::parse_expiry)]
         expires_in: Option<Duration>,
         #[command(flatten)]

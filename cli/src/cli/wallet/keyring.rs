@@ -75,8 +75,8 @@ pub(super) struct KeyFiles {
     /// Whether to open every key, instead of only enough keys to sign a transaction.
     should_open_all_keys: bool,
     pub(super) stored_party_file: Option<(PathBuf, PartyFile)>,
-    /// The founding key at `path`, or the error from loading it. The key is read only once, because it may come from a
-    /// pipe.
+    /// The founding key at `primary_key_path`, or the error from loading it. The key is read only once, because it may
+    /// come from a pipe.
     founding_key: Result<Key, String>,
 }
 

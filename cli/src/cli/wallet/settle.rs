@@ -30,7 +30,7 @@ use crate::cli::output::ensure_not_key_file;
 use crate::cli::progress;
 use crate::cli::signals::{EXIT_INTERRUPTED, wait_for_stop_request};
 
-/// The settlement strategy, which is the same as a desk's default.
+/// The strategy for funding payments without input conflicts. It is the same as a desk's default.
 const DEFAULT_FUNDING_STRATEGY: &str = "shards:4:200";
 /// The size of each read from the trade file, in bytes.
 const FILE_READ_BUFFER_BYTES: usize = 256 * 1024;

@@ -13,7 +13,8 @@ use tokio::net::{TcpListener, TcpStream};
 use super::basics::{run, seriatim, stderr_text, stdout_text};
 use super::support::{TestCluster, eventually, key, with_timeout};
 
-/// Relays connections until a client has sent `marker`. Returns that connection's sockets, which stay open but relay nothing more.
+/// Relays connections until a client has sent `marker`. Returns that connection's sockets, which stay open but relay
+/// nothing more.
 pub(super) async fn relay_until(listener: &TcpListener, node: &str, marker: &[u8]) -> [TcpStream; 2] {
     // Relay several connections concurrently, because a client on a busy machine may abandon one connection and open
     // another.

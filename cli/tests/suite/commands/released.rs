@@ -1,4 +1,5 @@
-//! Scripts and settings written for a released version work with this one. `client/tests/suite/released` tests the same for the SDK.
+//! Scripts and settings written for a released version work with this one. `client/tests/suite/released` tests the same
+//! for the SDK.
 
 use std::path::Path;
 

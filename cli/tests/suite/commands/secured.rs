@@ -63,7 +63,8 @@ async fn settle(client: &Client) {
     assert_eq!(alice.wallet().balance(&alice.party(), &eur).free, Quantity::new(250));
 }
 
-/// Makes a support bundle of the whole cluster. One of its logs contains the operator's private key, which must be redacted.
+/// Makes a support bundle of the whole cluster. One of its logs contains the operator's private key, which must be
+/// redacted.
 async fn check_support_bundle(cluster: &Value, certificates: &Path) {
     let directory = tempfile::tempdir().unwrap();
     let key = std::fs::read_to_string(certificates.join("operator.key")).unwrap();

@@ -26,8 +26,8 @@ const HONEST_TRANSACTION_COUNT: i128 = 300;
 const LOWEST_PRIORITY: i32 = 19;
 /// Number of connections that send nothing, or only half of a request.
 const HALF_OPEN_CONNECTION_COUNT: usize = 2_000;
-/// The limit of the node's memory during the attack, in bytes: 256 MiB of incomplete messages, 64 MiB of queued transactions,
-/// RocksDB's buffers, and the allocator's overhead.
+/// The limit of the node's memory during the attack, in bytes: 256 MiB of incomplete messages, 64 MiB of queued
+/// transactions, RocksDB's buffers, and the allocator's overhead.
 const RESIDENT_BYTES_MAX: u64 = 1_536 * 1024 * 1024;
 
 /// The median latency of the honest client's transactions.

@@ -1,4 +1,5 @@
-//! Tests the object storage runbook against a mock S3 server, which has a private CA and either requires or refuses checksums.
+//! Tests the object storage runbook against a mock S3 server, which has a private CA and either requires or refuses
+//! checksums.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -97,8 +97,8 @@ fn metric(http: &str, name: &str) -> Option<f64> {
     values.reduce(|sum, value| sum + value)
 }
 
-/// Rotates the validator's key by replacing its process. While both keys are valid, a node is restarted and the old validator
-/// killed.
+/// Rotates the validator's key by replacing its process. While both keys are valid, a node is restarted and the old
+/// validator killed.
 async fn rotate_validator_key(
     runner: &mut RunbookRunner,
     load: &SubmissionLoad,

@@ -1,7 +1,7 @@
 //! Protocol types that appear in the SDK's signatures and can gain fields and variants in any release.
 //!
-//! Treat these types as `#[non_exhaustive]`: add a wildcard arm to a `match`, use `..` in patterns, and construct messages
-//! with `..Default::default()`. Existing fields, variants and methods are stable.
+//! Treat these types as `#[non_exhaustive]`: add a wildcard arm to a `match`, use `..` in patterns, and construct
+//! messages with `..Default::default()`. Existing fields, variants and methods are stable.
 
 pub use proto::convert::{Answer, ConversionFault, Decision, Doubt, ProofStatus, ProverStatus, SubmissionResult};
 pub use proto::problem::ProblemEntry;

@@ -1,7 +1,8 @@
 //! Finds the endpoint that commits fastest.
 //!
-//! Every write passes through the leader, so no endpoint is faster than the leader. A follower in the client's own region is about as
-//! fast, and also serves local reads quickly. Only a follower in another region costs an extra round trip.
+//! Every write passes through the leader, so no endpoint is faster than the leader. A follower in the client's own
+//! region is about as fast, and also serves local reads quickly. Only a follower in another region costs an extra round
+//! trip.
 
 use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;

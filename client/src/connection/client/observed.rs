@@ -1,9 +1,9 @@
 //! Chooses the ledger head that a client includes in its signed transactions, to record how much of the log it has seen
 //! ([`super::ClientBuilder::sign_observed_head`]).
 //!
-//! Heads arrive with responses, so a busy client never requests one. They are not verified on arrival, because the ledger rejects a
-//! transaction with a false head. After such a rejection or a lost connection, the client checks its heads against the nodes
-//! before it signs another one.
+//! Heads arrive with responses, so a busy client never requests one. They are not verified on arrival, because the
+//! ledger rejects a transaction with a false head. After such a rejection or a lost connection, the client checks its
+//! heads against the nodes before it signs another one.
 //!
 //! Invariants:
 //! 1. A chosen head covers every outcome that the client had received when it was requested.

@@ -48,7 +48,7 @@ struct KnownPolicies {
     /// The parties whose policies are polled for pending key recoveries. Each value is the last policy revision for
     /// which a warning was logged.
     last_warned_revision_by_watched_party: BTreeMap<Party, u64>,
-    /// The client that the background task uses to poll the policies of `last_warned_revision_by_watched_party`.
+    /// The client that the background task uses to poll the watched parties' policies.
     polling_client: Weak<ClientInner>,
 }
 
@@ -96,7 +96,8 @@ impl Client {
     /// report no policy.
     ///
     /// # Errors
-    /// If no node responds in time. [`LedgerMismatch::OtherIncarnation`] if the ledger has lost a change that this client has seen.
+    /// If no node responds in time. [`LedgerMismatch::OtherIncarnation`] if the ledger has lost a change that this
+    /// client has seen.
     #[compiled_once]
     pub async fn policy(&self, party: &Party, consistency: Consistency) -> Result<PolicyStatus, Problem> {
         Ok(self.policies(&[*party], consistency).await?.swap_remove(0))

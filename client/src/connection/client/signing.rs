@@ -24,8 +24,8 @@ impl Client {
     /// Asks a signer to sign a transaction.
     ///
     /// # Errors
-    /// If the signer fails, exceeds [`crate::ClientBuilder::signer_timeout`] (317), or returns a different transaction or
-    /// signatures that the party's policy is known to refuse (320).
+    /// If the signer fails, exceeds [`crate::ClientBuilder::signer_timeout`] (317), or returns a different transaction
+    /// or signatures that the party's policy is known to refuse (320).
     #[doc(hidden)]
     #[compiled_once]
     pub async fn sign_with(&self, signer: &dyn Signer, prepared: Prepared) -> Result<Prepared, Problem> {

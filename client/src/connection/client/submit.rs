@@ -23,8 +23,8 @@ use crate::transaction::prepared::SignedTransaction;
 impl Client {
     /// Submits a transaction and waits for its outcome until the client's deadline.
     ///
-    /// If the future is dropped, the transaction may still commit. Pass [`SignedTransaction::unresolved`] to [`Self::resolve`] to
-    /// learn its outcome.
+    /// If the future is dropped, the transaction may still commit. Pass [`SignedTransaction::unresolved`] to
+    /// [`Self::resolve`] to learn its outcome.
     pub async fn submit(&self, transaction: &SignedTransaction) -> Outcome {
         single_outcome(self.submit_group(std::slice::from_ref(transaction)).await)
     }

@@ -26,7 +26,8 @@ pub fn write_policy_key(path: &Path, key: &Key) -> Result<(), KeyFault> {
     create_private_file(path, content.as_bytes()).map_err(|source| KeyFault::File { path: path.to_owned(), source })
 }
 
-/// Reads the file of a policy key or a founding key. For a policy key, [`Key::party`] is not the party that it signs for.
+/// Reads the file of a policy key or a founding key. For a policy key, [`Key::party`] is not the party that it signs
+/// for.
 ///
 /// # Errors
 /// Returns the same errors as [`Key::load`].

@@ -24,7 +24,8 @@ use crate::connection::policy::KeySigner;
 pub enum KeySource {
     /// The file of a founding key or a policy key.
     File(PathBuf),
-    /// A key in an HSM, named by an RFC 7512 URI. An invalid URI is never displayed or saved, because it may contain a PIN.
+    /// A key in an HSM, named by an RFC 7512 URI. An invalid URI is never displayed or saved, because it may contain a
+    /// PIN.
     Pkcs11(String),
 }
 

@@ -38,7 +38,8 @@ pub trait KeySigner: Send + Sync + Debug + 'static {
     /// The public key.
     fn public_key(&self) -> PublicKey;
 
-    /// Signs a message. A P-256 key signs its SHA-256 hash, and returns `r` and `s`. The SDK normalises and verifies the result.
+    /// Signs a message. A P-256 key signs its SHA-256 hash, and returns `r` and `s`. The SDK normalises and verifies
+    /// the result.
     fn sign_message(&self, message: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>>;
 
     /// Signs `message`, which is derived from the given content. The SDK calls this method; override it to review or

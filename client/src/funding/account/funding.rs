@@ -29,8 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Per-asset queues in which an account's operations wait for positions to become free.
 #[derive(Debug, Default)]
 pub(super) struct FundsWaitQueues {
-    /// A FIFO lock for each contended asset. Its value is a deadline that restarts whenever the queue advances, so that an
-    /// operation does not time out merely because others were ahead of it.
+    /// A FIFO lock for each contended asset. Its value is a deadline that restarts whenever the queue advances, so that
+    /// an operation does not time out merely because others were ahead of it.
     locks_by_asset: Mutex<BTreeMap<AssetType, Arc<tokio::sync::Mutex<Instant>>>>,
     pub(super) claims_released: Notify,
 }

@@ -19,8 +19,8 @@ const DEFAULT_POOL_SIZE: usize = 100;
 /// The default number of positions of one asset that triggers netting in the `bookkeeping` strategy.
 const DEFAULT_NETTING_THRESHOLD: usize = 100;
 
-/// Selects a strategy. As text: `naive`, `serial`, `batching[:N]`, `per-position[:N]`, `bookkeeping[:N]`, `shards[:S[:N]]`,
-/// `p99[:S[:N]]`, `split`, `command`, with N requests per transaction and S positions in the pool.
+/// Selects a strategy. As text: `naive`, `serial`, `batching[:N]`, `per-position[:N]`, `bookkeeping[:N]`,
+/// `shards[:S[:N]]`, `p99[:S[:N]]`, `split`, `command`, with N requests per transaction and S positions in the pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StrategyConfig {
     /// Sends all requests concurrently with the same input, so one commits and the others are rejected. For

@@ -110,7 +110,8 @@ struct RequestQueue {
     /// The time at which a transaction from this queue last started or finished. The first request's funds timeout
     /// starts here, so that time spent behind earlier requests does not count.
     last_progress_at: Option<Instant>,
-    /// The time at which this queue is next dispatched. It matches the queue's entry in the engine's `scheduled_dispatches`.
+    /// The time at which this queue is next dispatched. It matches the queue's entry in the engine's
+    /// `scheduled_dispatches`.
     next_dispatch_at: Option<Instant>,
 }
 

@@ -180,8 +180,8 @@ impl WorkClock {
         }
     }
 
-    /// Accepts a transaction at `now`, and returns when its outcome is due. Both are times since the clock started, and `now`
-    /// must never decrease.
+    /// Accepts a transaction at `now`, and returns when its outcome is due. Both are times since the clock started, and
+    /// `now` must never decrease.
     ///
     /// # Panics
     /// Does not panic in practice, because a clock always has at least one CPU.

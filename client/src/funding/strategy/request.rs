@@ -34,8 +34,9 @@ pub enum Request {
         /// The log time from which the locked funds can be refunded.
         expires_at: LogTime,
     },
-    /// Accepts terms and settles them. The proposal's allocations fund their legs, and this party funds the others. Terms
-    /// with a single leg are a plain payment ([`Self::pay`]). If a leg has several allocations, the one that expires last is used.
+    /// Accepts terms and settles them. The proposal's allocations fund their legs, and this party funds the others.
+    /// Terms with a single leg are a plain payment ([`Self::pay`]). If a leg has several allocations, the one that
+    /// expires last is used.
     Settle(Proposal),
 }
 

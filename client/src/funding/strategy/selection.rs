@@ -32,7 +32,7 @@ pub(super) enum InputSelector {
     AllPositions,
     /// Selects the largest positions, even if another transaction is using them.
     LargestIgnoringClaims,
-    /// Divides the funds into about `target_count` positions of similar size, and selects one of them for each
+    /// Divides the funds into about `target_shard_count` positions of similar size, and selects one of them for each
     /// transaction.
     EqualShards {
         /// The number of positions that the pool should contain.

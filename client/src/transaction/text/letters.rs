@@ -87,7 +87,8 @@ fn is_unambiguously_armenian(letter: char) -> bool {
     matches!(letter, '\u{531}'..='\u{586}') && !skeleton(letter.encode_utf8(&mut [0; 4])).all(|shape| shape.is_ascii())
 }
 
-/// Returns the letter's script as a column of [`LATIN_CYRILLIC_GREEK_HOMOGLYPHS`]: 0 for Latin, 1 for Cyrillic and 2 for Greek.
+/// Returns the letter's script as a column of [`LATIN_CYRILLIC_GREEK_HOMOGLYPHS`]: 0 for Latin, 1 for Cyrillic and 2
+/// for Greek.
 fn homoglyph_script_index(letter: char) -> Option<usize> {
     match letter {
         _ if !letter.is_alphabetic() => None,

@@ -1,7 +1,8 @@
 //! Checks that a process can write to its directories.
 //!
-//! Free space alone does not reveal a quota, exhausted inodes, a read-only remount or a hung device. So a background thread
-//! also writes and syncs a small unnamed file. Health checks only read the thread's latest result, and never touch the disk.
+//! Free space alone does not reveal a quota, exhausted inodes, a read-only remount or a hung device. So a background
+//! thread also writes and syncs a small unnamed file. Health checks only read the thread's latest result, and never
+//! touch the disk.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -12,7 +12,8 @@ use super::{DiskSpace, HealthReport, certificate};
 use crate::connections::{REFUSED_CONNECTIONS, REFUSED_SUBSCRIPTIONS};
 use crate::telemetry::dropped_log_line_counter;
 
-/// Checks a process's certificate chain, disk, log output, connection limits and name lookups. Clones share their state.
+/// Checks a process's certificate chain, disk, log output, connection limits and name lookups. Clones share their
+/// state.
 #[derive(Debug, Clone, Default)]
 pub struct ProcessHealth {
     identity: Option<Identity>,

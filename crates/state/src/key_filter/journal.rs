@@ -11,7 +11,8 @@
 //! | length | the body: a [`JournalRecord`] in Borsh |
 //! | | zeros up to a multiple of 4 KiB |
 //!
-//! Invariant: a shard is loaded only if an unbroken chain of intact records leads from its own record to the tables' current state.
+//! Invariant: a shard is loaded only if an unbroken chain of intact records leads from its own record to the tables'
+//! current state.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

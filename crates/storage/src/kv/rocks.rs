@@ -49,10 +49,11 @@ const CURRENT_DATABASE_FILE: &str = "CURRENT_LEDGER";
 const DATABASE_DIRECTORY_PREFIX: &str = "ledger-";
 const SNAPSHOTS_DIRECTORY: &str = "snapshots";
 
-/// The size of the write batches into which a large write is split, in bytes. The write then needs memory for only one write batch,
-/// and can pause between write batches.
+/// The size of the write batches into which a large write is split, in bytes. The write then needs memory for only one
+/// write batch, and can pause between write batches.
 const WRITE_BATCH_BYTES: usize = 1 << 20;
-/// The key of a marker row in the `Meta` table, which exists only while a write of several write batches is in progress.
+/// The key of a marker row in the `Meta` table, which exists only while a write of several write batches is in
+/// progress.
 ///
 /// If the row is found at startup, only part of a write reached the disk. That can happen because RocksDB always
 /// flushes when it recovers from a full disk, and the process may die before the next `sync`.
@@ -209,8 +210,8 @@ impl KvStore for RocksKv {
     fn write(&self, write_options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
         self.inner.sticky_write_fault.check()?;
         let database = self.inner.database();
-        // Split the write into write batches only if it cannot fill the memtables. The write batches then reach the disk atomically,
-        // because nothing is flushed before the next `sync`.
+        // Split the write into write batches only if it cannot fill the memtables. The write batches then reach the
+        // disk atomically, because nothing is flushed before the next `sync`.
         let is_split = write_options.estimated_bytes.saturating_mul(2) <= self.inner.options.memtable_capacity_bytes();
         let write_batch_bytes_max = if is_split { WRITE_BATCH_BYTES } else { usize::MAX };
         assert!(

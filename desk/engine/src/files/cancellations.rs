@@ -1,4 +1,5 @@
-//! Finds the party of a cancellation request (sese.020), and checks that the request describes that party's instruction.
+//! Finds the party of a cancellation request (sese.020), and checks that the request describes that party's
+//! instruction.
 //!
 //! Invariant: the party is never inferred from other uses of the `TxId`. Each firm chooses its own ids, so two firms
 //! can use the same id.

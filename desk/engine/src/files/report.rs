@@ -149,8 +149,8 @@ impl LineReport {
         self.description = self.description.take().map(|sentence| format!("{sentence} ({remark})"));
     }
 
-    /// Sets `local_only` if the line's hold is not recorded on the ledger. Called for every report, so that no report
-    /// wrongly suggests that other desks will honour the hold.
+    /// Sets `is_change_local_to_desk` if the line's hold is not recorded on the ledger. Called for every report, so
+    /// that no report wrongly suggests that other desks will honour the hold.
     pub(super) fn flag_unpublished_hold(&mut self) {
         match &self.instruction {
             Some(queued) => self.is_change_local_to_desk |= queued.local_only,

@@ -44,6 +44,7 @@ const FUNDING_QUIET_PERIODS_IDLE_AND_BUSY: [Duration; 2] = [Duration::from_milli
 const FUNDS_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The pause after a netting run that found nothing to net, as a multiple of the run's duration.
 const EMPTY_RUN_PAUSE_TO_WORK_RATIO: u32 = 3;
+
 /// Chooses and submits netting sets.
 #[derive(Debug)]
 pub(super) struct NettingTask {

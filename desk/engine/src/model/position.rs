@@ -1,4 +1,5 @@
-//! Cursors for readers: a journal position, and a hash that identifies the ledger history to which the position belongs.
+//! Cursors for readers: a journal position, and a hash that identifies the ledger history to which the position
+//! belongs.
 //!
 //! The text form is the position in decimal, one digit for the kind, and the hash in 20 digits. Cursors of one history
 //! therefore increase numerically, and cannot be confused with the untagged positions of earlier releases, which have

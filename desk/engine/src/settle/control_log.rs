@@ -2,8 +2,8 @@
 //! cancellations (decision 0020).
 //!
 //! Invariant: once a hold or cancellation is acknowledged, every later settlement attempt sees it. A desk submits only
-//! if its journal was up to date less than [`JOURNAL_LEASE_DURATION`] ago, and acknowledges a hold or cancellation only when
-//! its on-ledger record is at least that old. A payment therefore needs no extra round trip.
+//! if its journal was up to date less than [`JOURNAL_LEASE_DURATION`] ago, and acknowledges a hold or cancellation only
+//! when its on-ledger record is at least that old. A payment therefore needs no extra round trip.
 
 mod key;
 mod pruned;

@@ -1,6 +1,7 @@
 //! Prevents immediate (not queued) instructions from bypassing a hold, a cancellation or a required approval.
 //!
-//! Invariant: a reference is never queued or cancelled at this desk while an immediate instruction with it is in flight.
+//! Invariant: a reference is never queued or cancelled at this desk while an immediate instruction with it is in
+//! flight.
 
 mod unapproved;
 

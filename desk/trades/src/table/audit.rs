@@ -24,8 +24,8 @@ const CASH_AMOUNT_TOLERANCE_PERCENT: u128 = 25;
 const PRICE_COLUMN_MEANINGS: &[&str] = &["price_in_percent", "price_per_unit", "price_in_hundredths"];
 
 impl TableLayout {
-    /// Returns whether the table has columns whose values [`ColumnAmbiguityChecker`] must check for ambiguities, such as unmapped
-    /// columns or a price.
+    /// Returns whether the table has columns whose values [`ColumnAmbiguityChecker`] must check for ambiguities, such
+    /// as unmapped columns or a price.
     pub(super) fn needs_ambiguity_check(&self) -> bool {
         !self.unmapped_columns.is_empty()
             || self.has_column(Price)

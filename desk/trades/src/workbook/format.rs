@@ -1,7 +1,8 @@
 //! Parses spreadsheet number format codes such as `#,##0.00 "EUR"` (ECMA-376, part 1, section 18.8.31). The styles in
 //! ods files are first translated into these codes.
 //!
-//! Invariant: every character that a format displays is a digit, known punctuation, or part of the unit. None is dropped.
+//! Invariant: every character that a format displays is a digit, known punctuation, or part of the unit. None is
+//! dropped.
 
 use std::cmp::Ordering;
 

@@ -1,4 +1,5 @@
-//! Checks that the manual's shell blocks can be pasted into a Mac's terminal, which runs interactive zsh with BSD tools.
+//! Checks that the manual's shell blocks can be pasted into a Mac's terminal, which runs interactive zsh with BSD
+//! tools.
 
 use std::mem::take;
 
@@ -20,7 +21,8 @@ const GNU_OPTIONS: [(&str, &[&str]); 8] = [
 /// Commands that are not available on macOS or in zsh.
 const MISSING_COMMANDS: [&str; 7] = ["mapfile", "nproc", "readarray", "sha256sum", "shuf", "tac", "timeout"];
 
-/// Splits shell code into simple commands. Quoted and escaped characters become `_`, so only the shell's own syntax remains.
+/// Splits shell code into simple commands. Quoted and escaped characters become `_`, so only the shell's own syntax
+/// remains.
 fn split_commands(code: &str) -> Vec<String> {
     // This stack saves the enclosing command and its open quote at each opening parenthesis.
     let mut enclosing = Vec::new();

@@ -23,8 +23,9 @@ const TRANSACTION_VALIDITY: Duration = Duration::from_secs(4 * 3_600);
 
 /// Submit the transaction graph of a Bitcoin block to the ledger
 ///
-/// The graph is rebuilt as transactions of this ledger and submitted twice: first in the block's order, then shuffled over many
-/// clients, each transaction as soon as its inputs exist. Without --endpoints, the command starts a temporary cluster.
+/// The graph is rebuilt as transactions of this ledger and submitted twice: first in the block's order, then shuffled
+/// over many clients, each transaction as soon as its inputs exist. Without --endpoints, the command starts a temporary
+/// cluster.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "The file holds one block in consensus serialization (raw bytes).\nKeys are derived from scripts.

@@ -1,4 +1,5 @@
-//! Notifies each subscriber of the new batches that concern its parties, so that idle subscribers cost nothing per batch.
+//! Notifies each subscriber of the new batches that concern its parties, so that idle subscribers cost nothing per
+//! batch.
 //!
 //! One task indexes the new batches while the node has subscribers. Invariant: every indexed batch that matches a
 //! subscriber's filter stays in that subscriber's pending range until the subscriber takes the range.

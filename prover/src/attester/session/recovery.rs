@@ -1,7 +1,8 @@
 //! Lets a prover resume at a batch whose earlier history the nodes have pruned, using another prover's checkpoint or
 //! the archive.
 //!
-//! A prover uses this after it has lost its disk, after it has fallen behind pruning, and to close a gap in the ledger's proofs.
+//! A prover uses this after it has lost its disk, after it has fallen behind pruning, and to close a gap in the
+//! ledger's proofs.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -236,7 +237,8 @@ impl LedgerFollower {
         let Some(archive) = self.dependencies.log_archive.clone().filter(|_| self.recovery.should_read_archive) else {
             return Ok(None);
         };
-        // Reset `should_read_archive`, so that the prover chooses between the archive and a checkpoint again after a failure.
+        // Reset `should_read_archive`, so that the prover chooses between the archive and a checkpoint again after a
+        // failure.
         (self.recovery.should_read_archive, self.recovery.has_read_archive) = (false, true);
         let end = self.archived_batches(&*archive).await.map_err(|reason| archive_error(&reason))?.first_missing(first);
         Ok((first < end).then(|| (archived_records(archive, first), end - 1)))

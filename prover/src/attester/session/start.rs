@@ -15,7 +15,7 @@ pub(super) struct AttestationResumePoint {
     pub(super) last_attestation_hash: Hash,
     /// The batch after which the next attestation starts, or `None` to start at the replay's current position.
     pub(super) resume_after_batch: Option<u64>,
-    /// The frontier after `last_batch`, if that batch was proved.
+    /// The frontier after `resume_after_batch`, if that batch was proved.
     pub(super) frontier: Option<Frontier>,
     /// The batch to which the replay must rewind, if any. It is the batch just before an unproved batch.
     pub(super) rewind_to_batch: Option<u64>,

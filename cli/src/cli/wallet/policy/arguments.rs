@@ -51,8 +51,8 @@ pub(in crate::cli::wallet) enum PolicyQuery {
         #[arg(long)]
         history: bool,
     },
-    /// Exit with code 3 if a recovery is pending, 4 if the policy is not the one that the party file records, or 1 if the
-    /// check fails. Prints nothing otherwise, which suits cron
+    /// Exit with code 3 if a recovery is pending, 4 if the policy is not the one that the party file records, or 1 if
+    /// the check fails. Prints nothing otherwise, which suits cron
     Check {
         /// The parties to check. No key is needed [default: this party]
         #[arg(value_name = "PARTY")]
@@ -86,8 +86,8 @@ pub(in crate::cli::wallet) enum PolicyEdit {
         #[arg(long)]
         wait: bool,
     },
-    /// Create or extend the party file for --key, so that its key and those of --sign-with act for an existing party. Also
-    /// records the current policy as the one that `check` expects
+    /// Create or extend the party file for --key, so that its key and those of --sign-with act for an existing party.
+    /// Also records the current policy as the one that `check` expects
     Attach {
         /// The party [default: this party]
         party: Option<String>,

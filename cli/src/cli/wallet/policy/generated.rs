@@ -1,5 +1,5 @@
-//! The key files that `rotate` and `recover` generate beside the party file: `NAME.VERSION.key`, or `NAME.VERSION-2.key` if that
-//! name is taken.
+//! The key files that `rotate` and `recover` generate beside the party file: `NAME.VERSION.key`, or
+//! `NAME.VERSION-2.key` if that name is taken.
 //!
 //! Invariant: a key is never reused merely because its file has the expected name. A restore rewinds the policy
 //! version, so that key may have been revoked.

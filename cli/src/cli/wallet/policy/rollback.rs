@@ -1,6 +1,7 @@
 //! `wallet policy reapply`: reconciles a party file with a ledger that was restored from a backup.
 //!
-//! A party file records every committed change, including an attacker's. The user must therefore review the lost changes.
+//! A party file records every committed change, including an attacker's. The user must therefore review the lost
+//! changes.
 
 use std::process::ExitCode;
 

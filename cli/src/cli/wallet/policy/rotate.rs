@@ -32,8 +32,9 @@ impl WalletSession {
         };
         let (retired, records) = (self.keys.fetch_retired_keys().await?, self.keys.policy_records().await?);
         let is_replaced = retired.contains(&old) && !keys.contains(&old);
-        // Treat this run as a retry only if the unfinished rotation committed recently. Otherwise, a stale party file
-        // could cause a new rotation to be skipped, leaving a stolen key valid.
+        // An earlier run may have committed its rotation but exited before it updated the party file. Assume so only if
+        // that rotation is recent. Otherwise, an outdated party file would make this run skip a new rotation, and a
+        // stolen key would stay valid.
         let was_interrupted = !withdraws
             && old_key.is_none()
             && records.last().is_some_and(|last| {

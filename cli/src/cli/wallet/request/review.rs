@@ -39,7 +39,8 @@ pub(in crate::cli::wallet) struct ReviewContext {
 }
 
 impl ReviewArguments {
-    /// Reads the request, and compares it with the party file, the trust file and the ledger, as far as they are available.
+    /// Reads the request, and compares it with the party file, the trust file and the ledger, as far as they are
+    /// available.
     pub(in crate::cli::wallet) async fn load_and_check_request(
         &self,
         book: &Path,

@@ -1,7 +1,7 @@
 //! Lets processes that share a key make progress without communicating.
 //!
-//! A busy process spends its change before any other process can read it, so competing for the same positions would starve
-//! the others. Instead, each process *parks* some positions, which hides them from its own selection:
+//! A busy process spends its change before any other process can read it, so competing for the same positions would
+//! starve the others. Instead, each process *parks* some positions, which hides them from its own selection:
 //!
 //! * After another process has spent one of its inputs first, a process parks all positions of that asset that it does
 //!   not create itself.

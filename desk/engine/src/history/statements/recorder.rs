@@ -61,7 +61,7 @@ pub(crate) struct RecordingStart {
 pub(super) struct RecorderStatus {
     /// The last batch that is committed to the movement store.
     pub(super) last_committed_batch: u64,
-    /// The parties whose movements are recorded up to `batch`, and whose balances are all known.
+    /// The parties whose movements are recorded up to `last_committed_batch`, and whose balances are all known.
     pub(super) up_to_date_parties: BTreeSet<Party>,
     /// The error that last interrupted recording. It is cleared when recording makes progress again.
     pub(super) last_error: Option<Problem>,

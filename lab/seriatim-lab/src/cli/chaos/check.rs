@@ -24,11 +24,12 @@ const EXIT_VIOLATION: u8 = 3;
 
 /// Check that a running cluster keeps its guarantees while you inject faults
 ///
-/// The command runs the workloads of `chaos run` against your cluster, records every response, and checks that history against
-/// the log of every node. It injects no faults itself: delete pods, drain machines or cut links while it runs. Press Ctrl-C once
-/// to end the workloads early and get the verdict.
+/// The command runs the workloads of `chaos run` against your cluster, records every response, and checks that history
+/// against the log of every node. It injects no faults itself: delete pods, drain machines or cut links while it runs.
+/// Press Ctrl-C once to end the workloads early and get the verdict.
 ///
-/// The command WRITES PERMANENT TRANSACTIONS, with its own keys and assets. On a private ledger it needs an auditor's certificate.
+/// The command WRITES PERMANENT TRANSACTIONS, with its own keys and assets. On a private ledger it needs an auditor's
+/// certificate.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Exit codes:

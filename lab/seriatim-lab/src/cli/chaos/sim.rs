@@ -88,11 +88,12 @@ pub(crate) struct SimArguments {
     /// Also let parties swap in one transaction, with counterparties that cheat or vanish, and check their books
     #[arg(long, conflicts_with_all = ["desks", "governors"])]
     swaps: bool,
-    /// Also run applications on the SDK's settlement API. They share keys, are killed, paused and duplicated, and recover
-    /// by repeating their calls
+    /// Also run applications on the SDK's settlement API. They share keys, are killed, paused and duplicated, and
+    /// recover by repeating their calls
     #[arg(long, conflicts_with_all = ["desks", "day", "swaps", "governors", "steal"])]
     sdk: bool,
-    /// Also let parties rotate keys, sign with quorums and recover from lost keys, while a client keeps trying the old keys
+    /// Also let parties rotate keys, sign with quorums and recover from lost keys, while a client keeps trying the old
+    /// keys
     #[arg(long, conflicts_with_all = ["desks", "day", "swaps", "sdk"])]
     policies: bool,
     /// Make every ledger private. Parties swap while an outsider tries to read their data. With --desks or --day, firms
