@@ -363,7 +363,7 @@ impl Account {
     /// If an allocation is spent or in use, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn withdraw(&self, allocations: &[LiveOutput]) -> Result<Outcome, AccountFault> {
-        self.refund(allocations, RefundKind::Withdraw).await
+        self.refund(allocations, RefundKind::WithdrawByPayer).await
     }
 
     /// Refunds this party's expired allocations, in several transactions if necessary, as [`Self::reject`] does.
@@ -387,7 +387,7 @@ impl Account {
                 .execute_operation(needs, &mut |transaction, inputs| {
                     let transaction = match refund {
                         RefundKind::Reject(terms) => transaction.reject(terms, batch, self.party()),
-                        RefundKind::Withdraw => inputs.iter().fold(transaction, TransactionBuilder::withdraw),
+                        RefundKind::WithdrawByPayer => inputs.iter().fold(transaction, TransactionBuilder::withdraw),
                         RefundKind::Expire => inputs.iter().fold(transaction, TransactionBuilder::expire),
                     };
                     Ok(vec![transaction.prepare()?])
@@ -417,7 +417,7 @@ impl Account {
 #[derive(Clone, Copy)]
 enum RefundKind<'a> {
     Reject(&'a Terms),
-    Withdraw,
+    WithdrawByPayer,
     Expire,
 }
 

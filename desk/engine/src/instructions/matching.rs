@@ -73,7 +73,7 @@ pub(super) enum SideField {
     Direction,
     Security,
     Quantity,
-    Cash,
+    CashAmount,
     Date,
     CommonReference,
 }
@@ -125,7 +125,7 @@ impl TradeSide {
             (SideField::Direction, self.is_buyer == other.is_buyer),
             (SideField::Security, self.security.asset != other.security.asset),
             (SideField::Quantity, self.security.quantity != other.security.quantity),
-            (SideField::Cash, !is_cash_equal),
+            (SideField::CashAmount, !is_cash_equal),
             (SideField::Date, both_set_and_differ(self.date, other.date)),
             (
                 SideField::CommonReference,

@@ -505,7 +505,7 @@ impl InstructionRenderer {
                 ("security", self.dependencies.names.address_book().asset_text(&side.security.asset))
             }
             SideField::Quantity => ("quantity", self.amount_text(&side.security).await?),
-            SideField::Cash => ("cash", self.amount_text(&side.cash).await?),
+            SideField::CashAmount => ("cash", self.amount_text(&side.cash).await?),
             SideField::Date => ("settlement_date", side.date.iter().map(ToString::to_string).collect()),
             // Show a placeholder, because only the hash of the common reference is known.
             SideField::CommonReference => ("common_reference", "another one".to_owned()),

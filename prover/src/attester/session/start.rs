@@ -57,7 +57,7 @@ impl LedgerFollower {
                 self.load_own_verdicts(own_status).await?;
                 AttestationResumePoint {
                     last_attestation_hash: last,
-                    rewind_to_batch: self.batch_needing_checkpoint()?,
+                    rewind_to_batch: self.batch_to_save_checkpoint_at()?,
                     ..self.resume_point_after(own_status).await
                 }
             }
@@ -125,7 +125,7 @@ impl LedgerFollower {
 
     /// Returns the batch just before this prover's first unproved batch, if a checkpoint should still be saved there.
     /// Returns `None` if that checkpoint is not needed, already exists, or cannot be reached by a replay.
-    fn batch_needing_checkpoint(&self) -> Result<Option<u64>, SessionEnd> {
+    fn batch_to_save_checkpoint_at(&self) -> Result<Option<u64>, SessionEnd> {
         let Some(batch) = self.shared_state.batch_before_gap() else { return Ok(None) };
         Ok((self.newest_checkpoint_batch(batch)? < batch && self.can_replay_to(batch)?).then_some(batch))
     }

@@ -72,7 +72,7 @@ pub(in crate::cli::admin) async fn prepare_change_file(
         });
     }
     if let SettingsEdit::ApproveRestore(joining) = &edit {
-        approve_restore(endpoints, status, cluster, joining, &mut change).await?;
+        add_restore_approval_to_change(endpoints, status, cluster, joining, &mut change).await?;
     }
     edit.apply(&mut change)?;
     if let Some(file) = existing_file {
@@ -119,7 +119,7 @@ fn now() -> LogTime {
 ///
 /// The old nodes are removed and the new nodes admitted in one step, because removing the old nodes alone could leave
 /// too few validator keys.
-async fn approve_restore(
+async fn add_restore_approval_to_change(
     endpoints: &Endpoints,
     status: &GovernanceStatus,
     cluster: &Cluster,

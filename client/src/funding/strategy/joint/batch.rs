@@ -39,7 +39,7 @@ enum SendResult {
     Committed(Settled, Option<PendingResultDelivery>),
     /// A policy change has invalidated a party's signatures. The outcome stays unknown, because the transaction can be
     /// signed again until it expires.
-    SignaturesInvalidated(Unresolved),
+    InvalidatedByPolicyChange(Unresolved),
 }
 
 impl SwapBatch {
@@ -51,7 +51,7 @@ impl SwapBatch {
         let result = self.send(reservations).await;
         let latency = started.elapsed();
         let swaps_to_retry = match result {
-            Ok(SendResult::SignaturesInvalidated(token)) => self.retry_unauthorised_swaps(token),
+            Ok(SendResult::InvalidatedByPolicyChange(token)) => self.retry_unauthorised_swaps(token),
             Ok(SendResult::Committed(settled, delivery)) => {
                 self.respond_settled(&settled, delivery);
                 Vec::new()
@@ -82,7 +82,7 @@ impl SwapBatch {
                 for (reservation, swapper) in reservations.into_iter().zip(&self.parties.swappers) {
                     swapper.abandon_reservation(reservation).await;
                 }
-                return Ok(SendResult::SignaturesInvalidated(token.clone()));
+                return Ok(SendResult::InvalidatedByPolicyChange(token.clone()));
             }
             if rebuilds.should_rebuild(&self.parties.submitting_swapper.sender.client, &outcome) {
                 continue;
