@@ -174,8 +174,8 @@ async fn replay_until_batch(client: &Client, mut replay: Replay, batch: u64) -> 
         bail!(
             "{pruned}, so the replay cannot start at batch {first_batch}. Download a recent \
              checkpoint with `curl -f -o checkpoint http://PROVER:7680/v1/replay-copy` (TLS needs https and \
-             --cacert), and pass `--replay-copy checkpoint` to show any later batch. To verify earlier batches, see \
-             `seriatim verify ledger --help`"
+             --cacert), and pass `--replay-copy checkpoint` to show a batch after that checkpoint. To verify \
+             earlier batches, see `seriatim verify ledger --help`"
         );
     }
     let earlier_batches_result = earlier_batches_result?;

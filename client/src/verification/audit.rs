@@ -311,8 +311,14 @@ pub fn compare(attestation: &Attestation, replayed: &BTreeMap<u64, Replayed>) ->
 
 fn invalid_range_error(batches: std::ops::RangeInclusive<u64>, first_replayed: u64, newest: u64) -> Problem {
     let (first, last) = batches.into_inner();
+    let remedy = if first_replayed > newest {
+        "Audit again when the ledger has a newer batch, or start from an older checkpoint"
+    } else {
+        "Choose batches in that range"
+    };
     let message = format!(
-        "{first} to {last} cannot be audited: the replay begins with batch {first_replayed}, and the ledger ends with batch {newest}"
+        "{first} to {last} cannot be audited: the replay begins with batch {first_replayed}, and the ledger ends with \
+         batch {newest}. {remedy}"
     );
     Problem::bad_request("batches", message)
 }

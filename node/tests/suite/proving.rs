@@ -570,6 +570,10 @@ async fn a_resumed_audit_reads_only_new_attestations_and_their_predecessor() {
         (all - old + 1, newest - checkpoint_batch, Vec::new())
     );
     let quiet_day = AuditOptions { first_batch: newest + 1, last_batch: None, ..second };
-    let (found, _) = client.resume_audit(&quiet_day, checkpoint, |_, _| {}).await.unwrap();
+    let (found, checkpoint) = client.resume_audit(&quiet_day, checkpoint, |_, _| {}).await.unwrap();
     assert_eq!((found.batches, found.signed, found.problems), (0, true, Vec::new()));
+    let Err(refusal) = client.audit(&quiet_day, Some(checkpoint), |_, _| {}).await else {
+        panic!("an audit that is not resumed must cover a batch");
+    };
+    assert!(refusal.to_string().contains("Audit again when the ledger has a newer batch"), "{refusal}");
 }

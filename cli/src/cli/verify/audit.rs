@@ -148,12 +148,13 @@ impl VerifyLedgerArguments {
                 self.archive.run_audit(audit, SavedAudit::new(start_batch, &options), on_record).await?;
             (report, Some(findings))
         } else {
+            let checkpoint_batch = start.frontier().batch;
             let start = if self.resume { AuditStart::Resume(start) } else { AuditStart::Copy(start) };
             let audit_result = match trust {
                 Some(trust) => trust.audit(&client, &options, start, on_record).await,
                 None => client.audit_report(&options, start, on_record).await,
             };
-            (audit_result.map_err(with_pruning_advice)?, None)
+            (audit_result.map_err(|fault| with_pruning_advice(fault, checkpoint_batch))?, None)
         };
         drop(progress);
         write_result.and_then(|()| file.map_or(Ok(()), EvidenceWriter::finish)).context("writing the evidence")?;
@@ -233,17 +234,21 @@ const CHECKPOINT_BATCH_TIMEOUT: Duration = Duration::from_secs(3);
 const FALLBACK_MEMBERS_MAX: usize = 16;
 
 /// Converts an audit failure into a CLI error. If the nodes have pruned the first batches, the error suggests using a
-/// checkpoint or the archive.
-fn with_pruning_advice(fault: AuditFault) -> anyhow::Error {
+/// checkpoint or the archive. `checkpoint_batch` is 0 if the audit started without a checkpoint.
+fn with_pruning_advice(fault: AuditFault, checkpoint_batch: u64) -> anyhow::Error {
     let is_pruned = matches!(&fault, AuditFault::Problem(problem) if problem.kind == ProblemKind::PositionUnavailable);
     let fault = anyhow::Error::from(fault);
     if !is_pruned {
         return fault;
     }
-    fault.context(
-        "the ledger has pruned its first batches: start with --replay-copy FILE, from a checkpoint that is recent \
+    let cause = match checkpoint_batch {
+        0 => "the ledger has pruned its first batches".to_owned(),
+        batch => format!("the checkpoint at batch {batch} is too old, because the ledger has pruned later batches"),
+    };
+    fault.context(format!(
+        "{cause}: start with --replay-copy FILE, from a checkpoint that is recent \
          enough for its next batch to be retained. Use one that an earlier run saved with --save-replay, or download \
          one from any prover (`curl -f -o FILE http://PROVER:7680/v1/replay-copy`; TLS needs https and --cacert). \
-         To audit from the first batch instead, name the backup repository with --archive",
-    )
+         To audit from the first batch instead, name the backup repository with --archive"
+    ))
 }
