@@ -203,6 +203,9 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     let _prover = prover(&runner, "prover", &prover_file, runner.path("proving").to_str().unwrap(), &proving_at).await;
     let issuing = IssueLoad::start(runner.client_with_validity(INITIAL_HOSTS, TRANSACTION_VALIDITY));
     issuing.wait_for_progress().await;
+    let (endpoint, early) = (runner.grpc_address('a').to_owned(), runner.path("early.copy").display().to_string());
+    let verify = ["verify", "ledger", "--cluster", LEDGER_NAME, "--endpoint", &endpoint, "--node-key", &node_keys];
+    run_ok(&[&verify[..], &["--to", "1", "--save-checkpoint", &early]].concat()).await;
 
     let shown = runner.run_ok("seriatim admin status --endpoint a:7400").await;
     assert!(shown.contains("history: from batch 1, kept for ever"), "{shown}");
@@ -226,6 +229,8 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
         last_attested_batch(&runner.status('a').await, &prover_key).filter(|batch| *batch > pruned_until)
     })
     .await;
+    let reason = stderr_text(&run(&[&verify[..], &["--checkpoint", &early]].concat()).await);
+    assert!(reason.contains("the checkpoint at batch 1 is too old"), "{reason}");
     verify_from_checkpoint(&mut runner, &node_keys, &prover_key).await;
     runner.run_ok("seriatim admin backup /backups/monday --endpoint b:7400").await;
     let verified = runner.run_ok("seriatim verify backup /backups/monday --cluster venue").await;
