@@ -119,8 +119,7 @@ problems! {
     /// Too few validators are reachable to certify transactions.
     305 NoValidators (Elsewhere, None, Unavailable, 503) => "Check that the validators are running, that the nodes can reach them, and that their keys are configured (`seriatim admin status`).";
     /// The requested item does not exist.
-    306 NotFound (Never, None, NotFound, 404) => "Check the path or identifier. If the item was only just created on the ledger, repeat the read with `linearizable` consistency. \
-         `seriatim backups find` gets a pruned transaction from the archive.";
+    306 NotFound (Never, None, NotFound, 404) => "Check the path or identifier. If the item was only just created on the ledger, repeat the read with `linearizable` consistency.";
     /// A request field is missing or invalid.
     307 BadRequest (Never, None, InvalidArgument, 400) => "Correct the listed fields.";
     /// The requested history has been pruned, or lies beyond the end of the log.
