@@ -28,6 +28,7 @@ mod handshake;
 mod restore_hold;
 mod integrity;
 mod privacy;
+mod lag;
 mod pauses;
 mod progress;
 pub(crate) mod proof_health;
@@ -47,6 +48,7 @@ use ledger::check::LedgerIdentity;
 use proto::wire::admin_client::AdminClient;
 use proto::{Problem, ProblemKind, wire};
 use rest::IdempotencyCache;
+use seams::sync::Mutex;
 use seams::{Address, TaskGroup};
 use sequencer::NodeId;
 use service::health::ProcessHealth;
@@ -63,6 +65,7 @@ use crate::message_limits::MessageLimits;
 use crate::network::{Channels, TrafficClass};
 use crate::replica::Replica;
 use fair_queue::FairQueue;
+use lag::LagDetector;
 use progress::Outage;
 use rates::ClientRateLimiter;
 use reader::VerifiedCredentials;
@@ -137,6 +140,7 @@ struct ApiInner {
     is_stopping: AtomicBool,
     process_health: ProcessHealth,
     current_outage: watch::Sender<Option<Outage>>,
+    lag_detector: Mutex<LagDetector>,
     decoded_batch_cache: DecodedBatchCache,
     batch_feed: BatchFeedHandle,
     verified_credentials: VerifiedCredentials,
@@ -167,6 +171,7 @@ impl Api {
             info,
             process_health: ProcessHealth::new(channels.identity().cloned()),
             current_outage: watch::Sender::new(None),
+            lag_detector: Mutex::default(),
             channels,
             member_status_source: OnceLock::new(),
             tasks: TaskGroup::current().unwrap_or_default(),

@@ -91,6 +91,12 @@ pub struct Leadership {
 }
 
 impl Status {
+    /// The highest index that this node knows to be committed. It can be beyond the end of this node's log.
+    #[must_use]
+    pub fn known_commit_index(&self) -> u64 {
+        self.last_committed.map(|id| id.index).max(self.leader_commit_index).unwrap_or_default()
+    }
+
     pub(crate) fn leadership(&self) -> Leadership {
         Leadership { role: self.role, leader: self.leader.as_ref().map(|leader| leader.id), term: self.term }
     }

@@ -213,6 +213,7 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::BundleProposedAgain
         | InjectedBug::ElectionsWithoutBackoff
         | InjectedBug::ShortPauseStopsHeartbeats
+        | InjectedBug::SlowFollowerStaysReady
         | InjectedBug::RepairFromStaleSource
         | InjectedBug::RepairKeepsConflictingLog
         | InjectedBug::RepairDropsLogTail

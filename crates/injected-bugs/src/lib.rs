@@ -337,6 +337,8 @@ injected_bugs! {
     /// A leader stops sending heartbeats after a process pause, even if the pause was shorter than the election
     /// timeout.
     ShortPauseStopsHeartbeats;
+    /// A follower stays ready while it falls ever further behind, as long as it applies some entries.
+    SlowFollowerStaysReady;
     /// A node that repairs its corrupt data accepts a peer's state that predates the start of its own Raft log.
     RepairFromStaleSource;
     /// A node that repairs its corrupt data retains log entries that conflict with the state that it copied from a

@@ -15,7 +15,7 @@ use seams::saturating;
 use sequencer::{Leader, MemberFault, NodeId, RaftRole, Sequencer};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::status::LAG_ENTRIES_MAX;
+use super::lag::LAG_ENTRIES_MAX;
 use super::{Api, faults};
 use crate::gateway::ConfigureFault;
 use crate::leadership::{HandoverReason, hand_over};

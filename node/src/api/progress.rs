@@ -66,7 +66,7 @@ struct OutageDetector {
 impl OutageDetector {
     fn record_sample(&mut self, status: &Status, has_leader: bool, leader: LeaderLogEnd) -> Option<Outage> {
         let applied_index = status.last_applied.map_or(0, |id| id.index);
-        let commit_index = status.last_committed.map(|id| id.index).max(status.leader_commit_index).unwrap_or_default();
+        let commit_index = status.known_commit_index();
         // Ignore a log end that was reported in another term, because a new leader may have discarded those entries.
         let leader_end = (leader.term == status.term).then_some(leader.last_index);
         let last_known_index = status.last_log_index.max(leader_end).unwrap_or_default().max(commit_index);
@@ -91,8 +91,9 @@ impl Api {
         let sampling_loop = async {
             let mut detector = OutageDetector::default();
             loop {
-                let outage =
-                    detector.record_sample(&sequencer.status(), sequencer.has_active_leader(), *leader.borrow());
+                let status = sequencer.status();
+                self.0.lag_detector.lock().record_sample(&status);
+                let outage = detector.record_sample(&status, sequencer.has_active_leader(), *leader.borrow());
                 self.0.current_outage.send_if_modified(|known| std::mem::replace(known, outage) != outage);
                 sleep(SAMPLE_INTERVAL).await;
             }

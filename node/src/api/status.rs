@@ -13,6 +13,7 @@ use sequencer::{RaftRole, Status};
 use state::{Incarnation, LedgerState};
 use validator::ValidatorState;
 
+use super::lag::LagDetector;
 use super::proof_health::BatchConsumer;
 use super::proofs::proof_status_to_wire;
 use super::{Api, faults};
@@ -21,8 +22,6 @@ use crate::replica::Replica;
 
 /// The version of this binary.
 pub(super) const SOFTWARE_VERSION: &str = env!("CARGO_PKG_VERSION");
-/// A follower that lags by more committed entries than this is not ready.
-pub(super) const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// Whether clients should use this node, and if not, why.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -149,7 +148,8 @@ impl Api {
         if self.refuse_if_head_disputed().is_err() {
             return Health::HeadDisputed;
         }
-        let health = health_from_raft_status(&replica.sequencer().status(), replica.sequencer().has_active_leader());
+        let (status, has_leader) = (replica.sequencer().status(), replica.sequencer().has_active_leader());
+        let health = health_from_raft_status(&status, has_leader, &self.0.lag_detector.lock());
         if health == Health::Ready && self.is_forming() {
             return Health::FormingCluster;
         }
@@ -320,7 +320,7 @@ impl Api {
     }
 }
 
-fn health_from_raft_status(status: &Status, has_leader: bool) -> Health {
+fn health_from_raft_status(status: &Status, has_leader: bool, lag_detector: &LagDetector) -> Health {
     if status.role == RaftRole::Stopped {
         return Health::Stopped("the node no longer participates in consensus".to_owned());
     }
@@ -333,12 +333,7 @@ fn health_from_raft_status(status: &Status, has_leader: bool) -> Health {
     if status.role == RaftRole::Learner {
         return Health::Learner;
     }
-    // Also use the cluster's commit index, because the node's own commit index is stale after downtime.
-    let commit_index = status.last_committed.map(|id| id.index).max(status.leader_commit_index).unwrap_or_default();
-    match commit_index.saturating_sub(status.last_applied.map_or(0, |id| id.index)) {
-        lag if lag > LAG_ENTRIES_MAX => Health::Lagging(lag),
-        _ => Health::Ready,
-    }
+    lag_detector.excessive_lag(status).map_or(Health::Ready, Health::Lagging)
 }
 
 /// The limits that currently apply to transactions.
@@ -355,6 +350,7 @@ mod tests {
     use sequencer::{EntryId, Members};
 
     use super::*;
+    use crate::api::lag::LAG_ENTRIES_MAX;
 
     #[test]
     fn a_voter_is_not_ready_after_downtime_until_it_has_caught_up() {
@@ -368,9 +364,9 @@ mod tests {
             members: Arc::new(members.clone()),
             ..Status::default()
         };
-        assert!(matches!(health_from_raft_status(&status_after_downtime(Some(10)), true), Health::Ready));
-        assert!(
-            matches!(health_from_raft_status(&status_after_downtime(Some(11 + LAG_ENTRIES_MAX)), true), Health::Lagging(lag) if lag == LAG_ENTRIES_MAX + 1)
-        );
+        let health =
+            |committed| health_from_raft_status(&status_after_downtime(committed), true, &LagDetector::default());
+        assert_eq!(health(Some(10)), Health::Ready);
+        assert_eq!(health(Some(11 + LAG_ENTRIES_MAX)), Health::Lagging(LAG_ENTRIES_MAX + 1));
     }
 }

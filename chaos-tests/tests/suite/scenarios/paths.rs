@@ -120,7 +120,7 @@ impl Scenario {
             .collect()
     }
 
-    fn passes_readiness(&self, id: NodeId) -> bool {
+    pub(super) fn passes_readiness(&self, id: NodeId) -> bool {
         self.cluster.api(id).unwrap().1.health() == Health::Ready
     }
 

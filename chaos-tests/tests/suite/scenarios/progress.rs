@@ -23,6 +23,7 @@ scenarios! {
     elections_succeed_on_slow_disks_and_are_fast_again_once_disks_recover, ElectionsWithoutBackoff => "no leader";
     a_cluster_with_only_slow_disks_commits_without_an_election, LeaderStepsDownWithoutBetterCandidate => "election";
     short_pauses_do_not_depose_the_leader, ShortPauseStopsHeartbeats => "election";
+    a_follower_behind_a_slow_link_is_not_ready_until_it_catches_up, SlowFollowerStaysReady => "stays ready";
 }
 
 const ALL_NODES: [NodeId; 3] = [1, 2, 3];
@@ -191,4 +192,19 @@ async fn short_pauses_do_not_depose_the_leader(seed: u64) -> ScenarioResult {
         sleep(SECOND + TICK * round).await;
     }
     scenario.check_no_election_since(term)
+}
+
+async fn a_follower_behind_a_slow_link_is_not_ready_until_it_catches_up(seed: u64) -> ScenarioResult {
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
+    let slow = FlowProperties { bytes_per_second: Some(2_000), ..FlowProperties::default() };
+    scenario.impair(FlowRule { classes: vec![TrafficClass::Replication], ..FlowRule::between(&[1], &[2], slow) });
+    // The leader commits several times as much as the link carries, but far fewer entries than the lag limit.
+    for round in 0..200 {
+        require(scenario.write_via_node(1).await.is_ok(), "a write fails")?;
+        sleep(SECOND / 10).await;
+        require(round < 100 || scenario.active_conditions(2).contains(&"lagging"), "node 2 stays ready")?;
+        require(scenario.passes_readiness(1) && scenario.passes_readiness(3), "a healthy node is not ready")?;
+    }
+    scenario.fixture.network.heal();
+    scenario.require_eventually("node 2 does not recover", || scenario.passes_readiness(2)).await
 }
