@@ -2,15 +2,16 @@
 //!
 //! Lag is limited both in entries and in time. The limit in entries applies at once, for example after downtime. The
 //! limit in time covers a slow link or disk, because a quiet cluster can take minutes to commit that many entries.
+//! It does not apply to the leader. Otherwise, overload could make a load balancer remove every node.
 
 use std::collections::VecDeque;
 
 use injected_bugs::{InjectedBug, is_injected};
-use sequencer::Status;
+use sequencer::{RaftRole, Status};
 
 /// A node that lags by more committed entries than this is not ready.
 pub(super) const LAG_ENTRIES_MAX: u64 = 1_000;
-/// The number of progress checks within which a node must apply an entry that it knows to be committed.
+/// The number of progress checks within which a follower must apply an entry that it knows to be committed.
 ///
 /// The resulting period is well below a client's timeout, because a poor link also delays the news of a commit.
 const LAG_SAMPLES_MAX: usize = 8;
@@ -33,7 +34,8 @@ impl LagDetector {
     pub(super) fn excessive_lag(&self, status: &Status) -> Option<u64> {
         let applied_index = status.last_applied.map_or(0, |id| id.index);
         let lag = status.known_commit_index().saturating_sub(applied_index);
-        let is_overdue = self.commit_indexes.iter().nth_back(LAG_SAMPLES_MAX).is_some_and(|due| *due > applied_index)
+        let is_overdue = status.role != RaftRole::Leader
+            && self.commit_indexes.iter().nth_back(LAG_SAMPLES_MAX).is_some_and(|due| *due > applied_index)
             && !is_injected(InjectedBug::SlowFollowerStaysReady);
         (lag > LAG_ENTRIES_MAX || is_overdue).then_some(lag)
     }
@@ -48,6 +50,7 @@ mod tests {
     fn follower_status(leader_commit_index: u64, applied_index: u64) -> Status {
         let applied = Some(EntryId { term: 1, node: 1, index: applied_index });
         Status {
+            role: RaftRole::Follower,
             last_committed: applied,
             last_applied: applied,
             leader_commit_index: Some(leader_commit_index),
@@ -76,5 +79,12 @@ mod tests {
     #[test]
     fn a_busy_follower_that_keeps_pace_does_not_lag() {
         assert_eq!(reported_lags(|check| follower_status(check * 200 + LAG_ENTRIES_MAX, check * 200)), [None; 40]);
+    }
+
+    #[test]
+    fn an_overloaded_leader_lags_only_beyond_the_limit_in_entries() {
+        let lags = reported_lags(|check| Status { role: RaftRole::Leader, ..follower_status(check * 51, check) });
+        let expected: Vec<_> = (0..40).map(|check| (check > 20).then_some(check * 50)).collect();
+        assert_eq!(lags, expected);
     }
 }
