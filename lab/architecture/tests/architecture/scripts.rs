@@ -1,4 +1,4 @@
-//! Tests the functions of `scripts/prepare.sh` in mocked machine environments.
+//! Tests the build scripts: the functions of `scripts/prepare.sh` in mocked machine environments, and the Dockerfile.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -144,4 +144,26 @@ fn the_demo_replaces_only_its_own_link_in_the_release_directory() {
     rebuild("target/release/seriatim", "optimised");
     write(&checkout, "target/release/deps/seriatim-0123456789abcdef", "optimised");
     assert_eq!(link(), "optimised");
+}
+
+/// The image compiles its dependencies in a copy of the workspace from which most source files are deleted. Cargo
+/// rejects that copy if a manifest declares an example, test or benchmark without its `path`.
+#[test]
+fn cargo_accepts_the_workspace_in_which_the_image_builds_its_dependencies() {
+    let dockerfile = fs::read_to_string(workspace_root().join("deploy/docker/Dockerfile")).unwrap();
+    let (_, stage) = dockerfile.split_once(" AS manifests\nCOPY . .\nRUN ").unwrap();
+    let (remove_sources, _) = stage.split_once("\n\n").unwrap();
+    let copy = create_test_directory("image");
+    let commands = format!(
+        "git -C '{}' ls-files -z | tar -C '{0}' --null --ignore-failed-read -T - -c | tar -x; {remove_sources}",
+        workspace_root().display()
+    );
+    let copied = Command::new("bash").args(["-euo", "pipefail", "-c", &commands]).current_dir(&copy).output().unwrap();
+    assert!(copied.status.success(), "{}", String::from_utf8_lossy(&copied.stderr));
+    assert_eq!(fs::read_to_string(copy.join("ledger/src/lib.rs")).unwrap(), "");
+
+    // Only a build reports missing targets. This package has no library, so nothing is compiled.
+    let build = ["build", "--locked", "--offline", "--package", "architecture", "--target-dir", "target"];
+    let built = Command::new(env!("CARGO")).args(build).current_dir(&copy).output().unwrap();
+    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
 }
