@@ -38,6 +38,7 @@ has_package() {
     libclang-dev) has_libclang ;;
     # It only saves time: without it, Cargo compiles jemalloc.
     libjemalloc-dev) [ -n "$(system_jemalloc)" ] || ! has_program apt-get ;;
+    procps) has_program pkill ;;
     python3-pip) python3 -c 'import pip' 2>/dev/null ;;
     *) has_program "$1" || [[ "$(dpkg-query -W -f '${Status}' "$1" 2>/dev/null)" == *'ok installed' ]] ;;
     esac

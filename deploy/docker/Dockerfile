@@ -72,7 +72,7 @@ COPY --from=harness-build /image /
 HEALTHCHECK NONE
 
 FROM tools AS production-build
-RUN . scripts/prepare.sh; install_packages curl jq; use_llvm_profdata; rm -rf /var/lib/apt/lists/*
+RUN . scripts/prepare.sh; install_packages curl jq procps; use_llvm_profdata; rm -rf /var/lib/apt/lists/*
 COPY --from=manifests /src ./
 RUN . scripts/prepare.sh; use_libraries; \
     cargo build --profile optimised --locked -p seriatim --bin seriatim
