@@ -254,6 +254,22 @@ async fn drop_file(browser: &Browser, name: &str, content: &[u8]) {
     browser.wait_for_text("h1", name).await;
 }
 
+/// Opens a trade of the large spreadsheet that shares its transaction, and returns the text of its lifecycle.
+///
+/// Timing decides which trades share a transaction, and any single trade may settle alone.
+async fn open_shared_settlement(browser: &Browser) -> String {
+    for number in (2_000..10_000).step_by(500) {
+        browser.navigate(&format!("/blotter?reference=T-{number}")).await;
+        browser.click("#settlements a").await;
+        browser.wait_for_text("#proof", "Anyone can verify").await;
+        let lifecycle = browser.wait_for_text("#life", "Settled").await;
+        if lifecycle.contains("only this settlement's amounts") {
+            return lifecycle;
+        }
+    }
+    panic!("none of the sampled trades shares its transaction");
+}
+
 #[tokio::test]
 async fn a_spreadsheet_of_ten_thousand_trades_uploaded_twice_settles_once() {
     let browser = Browser::with_example().await;
@@ -281,12 +297,7 @@ async fn a_spreadsheet_of_ten_thousand_trades_uploaded_twice_settles_once() {
     browser.follow("Blotter").await;
     assert!(browser.wait_for_text("#positions", "980000 BOND").await.contains("12005000.00 USD"));
     browser.check_layout("full-blotter").await;
-    browser.click("#settlements a").await;
-    browser.wait_for_text("#proof", "Anyone can verify").await;
-    assert_eq!(
-        browser.wait_for_text("#life", "only this settlement's amounts").await.matches("\n2 BOND").count(),
-        2
-    );
+    assert_eq!(open_shared_settlement(&browser).await.matches("\n2 BOND").count(), 2);
     browser.check_layout("shared-settlement").await;
     browser.follow("Ledger").await;
     browser.check_layout("busy-ledger").await;
