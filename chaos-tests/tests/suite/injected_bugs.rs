@@ -212,6 +212,8 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::TimeoutIgnoresProgress
         | InjectedBug::BundleProposedAgain
         | InjectedBug::ElectionsWithoutBackoff
+        | InjectedBug::LatePreVoteRestartsElection
+        | InjectedBug::SlowFollowerDeposesNewLeader
         | InjectedBug::ShortPauseStopsHeartbeats
         | InjectedBug::SlowFollowerStaysReady
         | InjectedBug::RepairFromStaleSource

@@ -334,6 +334,10 @@ injected_bugs! {
     BundleProposedAgain;
     /// Elections are repeated at a fixed rate, however long votes take.
     ElectionsWithoutBackoff;
+    /// A candidate starts another election when a slow voter's pre-vote grant arrives just before its vote.
+    LatePreVoteRestartsElection;
+    /// A follower with a slow disk starts an election while it is still syncing a new leader's first entry.
+    SlowFollowerDeposesNewLeader;
     /// A leader stops sending heartbeats after a process pause, even if the pause was shorter than the election
     /// timeout.
     ShortPauseStopsHeartbeats;

@@ -129,7 +129,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.write_and_sync(batch).await?;
         }
         self.inner.state().vote = Some(*vote);
-        self.inner.election_backoff.record_vote(vote.leader_id.term, began.elapsed());
+        self.inner.election_backoff.record_vote(vote, began.elapsed());
         Ok(())
     }
 

@@ -169,7 +169,9 @@ impl PeerConnection {
             // than this node's.
             self.election_call_timeout() * 8
         };
-        self.call_and_decode(Method::RaftVote, body, time_limit).await
+        let response: VoteResponse<TypeConfig> = self.call_and_decode(Method::RaftVote, body, time_limit).await?;
+        self.election_backoff.record_vote_of(self.id, &response.vote);
+        Ok(response)
     }
 }
 
@@ -234,7 +236,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         // voter with that latency could not confirm this node's leadership in time.
         response.vote_granted = response.vote_granted
             && requested_at.elapsed() < self.options.election_timeout_max / 2
-            && self.election_backoff.accepts_pre_vote_grant(requested_at);
+            && self.election_backoff.accepts_pre_vote_grant(self.id, requested_at);
         Ok(response)
     }
 

@@ -20,7 +20,9 @@ scenarios! {
         TimeoutIgnoresProgress => "does not commit", BundleProposedAgain => "copies";
     a_snapshot_crosses_a_slow_link, TimeoutIgnoresProgress => "does not catch up";
     a_leader_stays_while_the_majority_waits_for_a_snapshot, LeaderStepsDownWithoutBetterCandidate => "election";
-    elections_succeed_on_slow_disks_and_are_fast_again_once_disks_recover, ElectionsWithoutBackoff => "no leader";
+    elections_succeed_on_slow_disks_and_are_fast_again_once_disks_recover,
+        ElectionsWithoutBackoff => "no leader", SlowFollowerDeposesNewLeader => "no leader";
+    a_slow_voter_does_not_cause_repeated_elections, LatePreVoteRestartsElection => "elections";
     a_cluster_with_only_slow_disks_commits_without_an_election, LeaderStepsDownWithoutBetterCandidate => "election";
     short_pauses_do_not_depose_the_leader, ShortPauseStopsHeartbeats => "election";
     a_follower_behind_a_slow_link_is_not_ready_until_it_catches_up, SlowFollowerStaysReady => "stays ready";
@@ -163,6 +165,26 @@ async fn elections_succeed_on_slow_disks_and_are_fast_again_once_disks_recover(s
         let warns = others.map(|id| scenario.active_conditions(id).contains(&"slow_disk"));
         require(warns == syncs_ms.map(|sync| sync > 125), &format!("slow_disk is {warns:?} with {syncs:?}"))?;
         others.into_iter().for_each(|id| scenario.set_sync_time(id, TICK));
+        scenario.cluster.start(leader).await;
+        sleep(SECOND * 10).await;
+    }
+    scenario.check_no_violation()
+}
+
+async fn a_slow_voter_does_not_cause_repeated_elections(seed: u64) -> ScenarioResult {
+    let scenario = Scenario::begin(seed, |options| options.rtt_max = Some(SECOND / 10)).await;
+    // Vary the sync time, so that the vote arrives at different points between the candidate's pre-votes.
+    for sync in (0..16).map(|round| Duration::from_millis(1_000 + 130 * round)) {
+        let (leader, term) = (scenario.cluster.leaders()[0], scenario.term());
+        let (fast, slow) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        scenario.set_sync_time(slow, sync);
+        scenario.cluster.crash(leader);
+        let committed_term = || scenario.replica(fast).sequencer().status().last_committed.map_or(0, |id| id.term);
+        require(becomes_true_within(sync * 14, || committed_term() > term).await, "no leader")?;
+        let elections = committed_term() - term;
+        // A second election is needed if both nodes campaign at the same time.
+        require(elections <= 2, &format!("{elections} elections with syncs of {sync:?}"))?;
+        scenario.set_sync_time(slow, TICK);
         scenario.cluster.start(leader).await;
         sleep(SECOND * 10).await;
     }
