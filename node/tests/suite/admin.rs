@@ -28,7 +28,8 @@ async fn a_follower_forwards_membership_changes_to_the_leader() {
     assert!(silent.message().contains("node 4 does not respond"), "{silent}");
     cluster.spawn_node(4).await;
     eventually(|| async { admin.clone().promote(wire::NodeRequest { node: 4 }).await.ok() }).await;
-    with_timeout(admin.transfer_leader(wire::NodeRequest { node: 4 })).await.unwrap();
+    // Retry the transfer, because a restarted node does not campaign until it has confirmed that a leader is running.
+    eventually(|| async { admin.clone().transfer_leader(wire::NodeRequest { node: 4 }).await.ok() }).await;
     let mut status = cluster.node(4).replica().sequencer().watch_status();
     with_timeout(status.wait_for(|status| status.role == RaftRole::Leader)).await.unwrap();
 
