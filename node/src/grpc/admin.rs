@@ -11,6 +11,7 @@ use proto::wire;
 use proto::wire::admin_server::Admin;
 use proto::{ConversionFault, Problem, ProblemKind};
 use seams::Address;
+use sequencer::RaftRole;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
@@ -28,6 +29,8 @@ const _: () = assert!(
     FORWARD_TIMEOUT.as_millis() > CLUSTER_CHANGE_TIMEOUT.as_millis(),
     "the leader's own timeout comes first"
 );
+/// How long a forwarded membership change waits for this node's status to show that it leads.
+const LEADER_STATUS_DELAY_MAX: Duration = Duration::from_millis(500);
 
 type AdminReply = Result<Response<wire::AdminResponse>, Status>;
 type ForwardedCall = BoxFuture<'static, AdminReply>;
@@ -55,6 +58,9 @@ impl AdminService {
         // Allow a second forward if the request removes this node, because a leader steps down first and its successor
         // performs the removal.
         let removes_this_node = matches!(change, MemberChange::Remove(node) if node == self.api.info().node);
+        if is_forwarded && !removes_this_node {
+            self.wait_for_own_leadership().await;
+        }
         match self.api.change_members(&change).await? {
             MemberChangeResult::Applied(message) => success_reply(message),
             MemberChangeResult::Redirect(leader) if is_forwarded && !removes_this_node => {
@@ -69,6 +75,15 @@ impl AdminService {
                 response.unwrap_or_else(|elapsed| Err(Problem::new(ProblemKind::Timeout, elapsed.to_string()).into()))
             }
         }
+    }
+
+    /// Waits briefly until this node's status shows that it leads. The node that forwarded a request can learn of this
+    /// node's election before this node's own status does.
+    async fn wait_for_own_leadership(&self) {
+        let Ok(replica) = self.api.replica() else { return };
+        let mut status = replica.sequencer().watch_status();
+        // After a timeout, the caller reports the leader that the status names.
+        drop(timeout(LEADER_STATUS_DELAY_MAX, status.wait_for(|status| status.role == RaftRole::Leader)).await);
     }
 
     /// Refuses a request that a peer intended for a different node. Requests from operators do not specify a target
