@@ -211,6 +211,7 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::LeaderStepsDownWithoutBetterCandidate
         | InjectedBug::TimeoutIgnoresProgress
         | InjectedBug::BundleProposedAgain
+        | InjectedBug::SuccessorLacksCommittedEntries
         | InjectedBug::ElectionsWithoutBackoff
         | InjectedBug::LatePreVoteRestartsElection
         | InjectedBug::SlowFollowerDeposesNewLeader

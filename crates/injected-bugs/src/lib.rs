@@ -332,6 +332,8 @@ injected_bugs! {
     TimeoutIgnoresProgress;
     /// A gateway proposes a bundle again although the same leader is still processing the first proposal.
     BundleProposedAgain;
+    /// A stalled leader resigns in favour of a voter that lacks committed entries, and so cannot win the election.
+    SuccessorLacksCommittedEntries;
     /// Elections are repeated at a fixed rate, however long votes take.
     ElectionsWithoutBackoff;
     /// A candidate starts another election when a slow voter's pre-vote grant arrives just before its vote.

@@ -49,8 +49,8 @@ pub(super) struct FollowerObservation {
     pub(super) disconnected_for: Duration,
     /// The index of the last log entry that the voter has stored.
     pub(super) replicated_index: Option<u64>,
-    /// Whether the voter needs a snapshot. Such a voter is missing committed entries, and cannot win an election.
-    pub(super) needs_snapshot: bool,
+    /// Whether the voter is known to be missing committed entries. Such a voter cannot win an election.
+    pub(super) lacks_committed_entries: bool,
     /// Whether the voter is missing committed entries, and is receiving them or a snapshot.
     pub(super) is_catching_up: bool,
 }
@@ -140,7 +140,7 @@ pub(super) fn decide_leader_action(observed: &LeaderObservations) -> LeaderActio
     };
     let is_unchecked = is_injected(InjectedBug::LeaderStepsDownWithoutBetterCandidate);
     let has_passed_trial = |node: NodeId| trial.reachable_voter_count(node) * 2 > observed.voter_count || is_unchecked;
-    let can_win = |node: &NodeId| observed.followers.get(node).is_none_or(|it| !it.needs_snapshot);
+    let can_win = |node: &NodeId| observed.followers.get(node).is_none_or(|it| !it.lacks_committed_entries);
     let eligible_successors =
         || trial.0.iter().filter(|(node, _)| **node != observed.leader && has_passed_trial(**node) && can_win(node));
     let rank = |node: NodeId| observed.preferred_leaders.iter().position(|it| *it == node).unwrap_or(usize::MAX);
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_needs_a_snapshot_is_awaited_but_never_chosen() {
+    fn a_voter_that_lacks_committed_entries_is_awaited_but_never_chosen() {
         for (waits, results, is_catching_up, expected) in [
             ("99 - 0", "13 - 13", true, KeepLeading),
             ("99 - 0", "13 - 13", false, KeepLeading),
@@ -317,7 +317,7 @@ mod tests {
             let mut observed = parse_observations(waits, results);
             observed
                 .followers
-                .insert(3, FollowerObservation { needs_snapshot: true, is_catching_up, ..Default::default() });
+                .insert(3, FollowerObservation { lacks_committed_entries: true, is_catching_up, ..Default::default() });
             assert_eq!(decide_leader_action(&observed), expected, "{waits}, {is_catching_up}");
         }
     }

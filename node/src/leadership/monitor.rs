@@ -147,7 +147,10 @@ async fn publish_observations(
             let snapshot = leadership.sequencer.snapshot_progress(*node, stall_timeout(leadership));
             let advanced_at = catch_ups.entry(*node).or_default().record_sample(&log, replicated, snapshot);
             let is_unchecked = is_injected(InjectedBug::LeaderStepsDownWithoutBetterCandidate);
-            let needs_snapshot = snapshot != SnapshotProgress::NotNeeded && !is_unchecked;
+            let is_log_behind = replicated.max(report.last_log_index) < log.committed_index
+                && !is_injected(InjectedBug::SuccessorLacksCommittedEntries);
+            // A voter that needs a snapshot may have a long log, but the end of that log is not committed.
+            let lacks_committed_entries = (is_log_behind || snapshot != SnapshotProgress::NotNeeded) && !is_unchecked;
             let is_catching_up =
                 advanced_at.is_some_and(|at| log.term_elapsed < at + stall_timeout(leadership)) && !is_unchecked;
             (
@@ -156,7 +159,7 @@ async fn publish_observations(
                     undelivered_bundles: undelivered_work(report),
                     disconnected_for: disconnected,
                     replicated_index: replicated,
-                    needs_snapshot,
+                    lacks_committed_entries,
                     is_catching_up,
                 },
             )

@@ -35,7 +35,8 @@ pub(crate) enum StallDiagnosisRequest {
     RunReplicationTrial { bytes: u32, time_limit_ms: u32 },
 }
 
-/// A voter's report of bundles that it could not deliver to the leader, and of how long it has been disconnected.
+/// A voter's report of the bundles that it could not deliver to the leader, how long it has been disconnected, and
+/// where its log ends.
 #[derive(Debug, Clone, Copy, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct DelayReport {
     pub(super) undelivered_age_ms: u32,
@@ -43,6 +44,8 @@ pub(super) struct DelayReport {
     pub(super) disconnected_ms: u32,
     /// Whether the voter is sending data at a useful rate.
     pub(super) is_sending_data: bool,
+    /// The index of the voter's last log entry. The leader's match index is lower if responses are lost.
+    pub(super) last_log_index: Option<u64>,
 }
 
 impl DelayReport {
@@ -53,6 +56,7 @@ impl DelayReport {
             undelivered_bytes: saturating::to_u32(bytes),
             disconnected_ms: saturating_millis(leadership.connectivity.unreachable_duration(leader)),
             is_sending_data: leadership.link_activity.is_active(),
+            last_log_index: leadership.sequencer.status().last_log_index,
         }
     }
 

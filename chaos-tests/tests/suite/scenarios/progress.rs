@@ -20,6 +20,7 @@ scenarios! {
         TimeoutIgnoresProgress => "does not commit", BundleProposedAgain => "copies";
     a_snapshot_crosses_a_slow_link, TimeoutIgnoresProgress => "does not catch up";
     a_leader_stays_while_the_majority_waits_for_a_snapshot, LeaderStepsDownWithoutBetterCandidate => "election";
+    a_leader_stays_while_its_only_follower_lacks_a_committed_entry, SuccessorLacksCommittedEntries => "election";
     elections_succeed_on_slow_disks_and_are_fast_again_once_disks_recover,
         ElectionsWithoutBackoff => "no leader", SlowFollowerDeposesNewLeader => "no leader";
     a_slow_voter_does_not_cause_repeated_elections, LatePreVoteRestartsElection => "elections";
@@ -146,6 +147,19 @@ async fn a_leader_stays_while_the_majority_waits_for_a_snapshot(seed: u64) -> Sc
     let term = scenario.term();
     let is_committed = scenario.propose(leader, SECOND * 120).await;
     scenario.check_no_election_since(term).and(require(is_committed, "the entry is not committed"))
+}
+
+async fn a_leader_stays_while_its_only_follower_lacks_a_committed_entry(seed: u64) -> ScenarioResult {
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
+    let term = scenario.term();
+    scenario.impair(FlowRule::between(&[1], &[3], size_limited_flow()));
+    scenario.submit_large_transaction(1).await?;
+    scenario.cluster.crash(2);
+    // Node 3 cannot receive the large entry, but passes every trial, because only a small entry is waiting.
+    require(!scenario.propose(1, SECOND * 30).await, "an entry commits without a majority")?;
+    scenario.check_no_election_since(term)?;
+    scenario.fixture.network.heal();
+    require(scenario.propose(1, SECOND * 10).await, "commits do not resume")
 }
 
 async fn elections_succeed_on_slow_disks_and_are_fast_again_once_disks_recover(seed: u64) -> ScenarioResult {
