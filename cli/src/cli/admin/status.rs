@@ -12,12 +12,17 @@ use proto::convert::Consistency;
 use proto::convert::ProofStatus;
 use proto::{Problem, ProblemKind, wire};
 use serde_json::{Value, json};
+use tls::timeout_excluding_lookup;
+use tokio::time::timeout;
 
 use super::governors::{certificate_warning, governance_report};
 use crate::cli::endpoints::{
-    AdminConnection, Endpoints, LedgerConnection, map_unknown_outcome_to_unreachable, request_node,
+    AdminConnection, Endpoints, LedgerConnection, WAIT_MESSAGE_DELAY, map_unknown_outcome_to_unreachable, request_node,
 };
 use crate::cli::text::{CommandOutput, format_columns, format_size};
+
+/// How long a member may take to send its status before it is shown as unreachable.
+const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The help text that explains the terms in the status output. Scripts parse that output, so the terms cannot change.
 pub(super) const STATUS_LEGEND: &str = "\
@@ -68,7 +73,7 @@ pub(super) async fn fetch_status_output(endpoints: &Endpoints) -> Result<Command
         if member.node == contacted_node.node {
             return (member.clone(), Ok(contacted_node.clone()));
         }
-        (member.clone(), fetch_member_status(access, &member.address, member, contacted_node).await)
+        (member.clone(), fetch_member_status_with_timeout(access, member, contacted_node).await)
     });
     let (mut statuses, governance) =
         tokio::join!(join_all(status_requests), governance_report(endpoints, contacted_node));
@@ -84,6 +89,29 @@ pub(super) async fn fetch_status_output(endpoints: &Endpoints) -> Result<Command
     json["nodes"] = nodes.into();
     json["validators"] = contacted_status.validators.as_ref().map(json::validators).into();
     Ok(CommandOutput { text: status_text(&statuses, &contacted_status, &governance.text), json })
+}
+
+/// Fetches a member's status. A paused or hung member accepts the connection, so only a timeout can detect it.
+async fn fetch_member_status_with_timeout(
+    access: &Access,
+    member: &wire::Member,
+    contacted_node: &wire::NodeStatus,
+) -> Result<wire::NodeStatus, Problem> {
+    let address = &member.address;
+    let request = fetch_member_status(access, address, member, contacted_node);
+    let mut request = std::pin::pin!(timeout_excluding_lookup(address, MEMBER_STATUS_TIMEOUT, request));
+    let response = if let Ok(response) = timeout(WAIT_MESSAGE_DELAY, &mut request).await {
+        response
+    } else {
+        eprintln!("waiting for node {} at {address}", member.node);
+        request.await
+    };
+    response.unwrap_or_else(|_elapsed| {
+        Err(Problem::new(
+            ProblemKind::Timeout,
+            format!("{address} did not respond within {MEMBER_STATUS_TIMEOUT:?}"),
+        ))
+    })
 }
 
 /// Fetches the statuses of unreachable members through the contacted node. Members' addresses are often internal to a
@@ -185,7 +213,7 @@ fn status_text(
         table.push(match status {
             Ok(status) => node_row(member, status),
             Err(problem) => {
-                let is_timeout = problem.kind == proto::ProblemKind::OutcomeUnknown;
+                let is_timeout = matches!(problem.kind, ProblemKind::OutcomeUnknown | ProblemKind::Timeout);
                 let health = if is_timeout { "unreachable".to_owned() } else { problem.kind.name().to_lowercase() };
                 let mut row = vec![member.node.to_string(), "?".to_owned(), health];
                 row.resize(11, String::new());

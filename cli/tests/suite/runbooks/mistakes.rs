@@ -234,6 +234,20 @@ async fn a_node_whose_log_is_an_empty_directory_does_not_start() {
     assert_eq!(wait_for_exit_with_message(&runner, "lone", lone(), "its volume is not mounted").await, Some(1));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_stops_waiting_for_a_paused_member() {
+    let (runner, [_one, two, _three]) = start_three_nodes(RunbookRunner::new("")).await;
+    two.pause();
+    let output = run(&["admin", "--endpoint", runner.grpc_address('a'), "status", "--json"]).await;
+    assert!(output.status.success() && stderr_text(&output).contains("waiting for node 2"), "{output:?}");
+    let status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let paused = &status["nodes"][1];
+    assert_eq!(paused["health"], "unreachable");
+    assert!(paused["problem"].to_string().contains("did not respond within 5s"), "{paused}");
+    let table = run_admin(&runner, 'a', &["status"]).await.unwrap();
+    assert!(table.lines().any(|row| row.split_whitespace().take(3).eq(["2", "?", "unreachable"])), "{table}");
+}
+
 /// Copies the disk while the node is running. The copy therefore records every start of the node, and the rollback
 /// cannot be detected from a missing start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
