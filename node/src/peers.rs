@@ -270,6 +270,14 @@ impl Peers {
         self.state().peers.get(&node)?.address_hints_by_reporter.get(&node).cloned()
     }
 
+    /// Returns the ids and unverified addresses of the nodes that have contacted this node, but are not in its
+    /// membership.
+    pub(crate) fn claimed_addresses(&self) -> BTreeSet<(NodeId, Address)> {
+        let nodes: Vec<NodeId> = self.state().peers.keys().copied().collect();
+        let non_members = nodes.into_iter().filter(|node| self.membership_address(*node).is_none());
+        non_members.filter_map(|node| Some((node, self.claimed_address_of(node)?))).collect()
+    }
+
     /// Returns operator warnings about refused peer processes, unconfirmed reports that this node is excluded from the
     /// cluster, and a pending change of this node's address.
     pub fn warnings(&self) -> Vec<String> {

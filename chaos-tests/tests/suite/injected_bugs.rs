@@ -223,6 +223,7 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::RepairLowersVote
         | InjectedBug::RepairHidesRollback
         | InjectedBug::RepairFromOneMember
+        | InjectedBug::RepairIgnoresNewMembers
         | InjectedBug::SinglePeerRemovalClaimAccepted
         | InjectedBug::JoinUnchecked
         | InjectedBug::SupersededWithoutApproval

@@ -360,6 +360,8 @@ injected_bugs! {
     RepairHidesRollback;
     /// On a governed ledger, a node that repairs its corrupt data accepts a state that only one member has confirmed.
     RepairFromOneMember;
+    /// A repair waits for members that have been replaced, although their replacements contact the node.
+    RepairIgnoresNewMembers;
     /// A node accepts a single peer's claim that the node has been removed.
     SinglePeerRemovalClaimAccepted;
     /// A node with a different history can be added to the membership.

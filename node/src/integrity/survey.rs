@@ -88,6 +88,11 @@ impl PeerReports {
     pub(super) async fn collect(peers: &Peers, request: RepairPeerRequest) -> Self {
         let (mut survey, known) = (Self::default(), peers.known_addresses());
         survey.query_members(peers, request, &known).await;
+        // Every known member may have been replaced, because a node learns no membership changes during its repair. The
+        // new members still probe it. On a governed ledger, their state must be co-signed as usual.
+        if survey.0.is_empty() && !is_injected(InjectedBug::RepairIgnoresNewMembers) {
+            survey.query_members(peers, request, &peers.claimed_addresses()).await;
+        }
         let reported_members = survey.reports().flat_map(|(_, report)| &report.member_addresses);
         let unqueried_members =
             reported_members.filter(|(node, _)| *node != peers.id() && !survey.0.contains_key(node));

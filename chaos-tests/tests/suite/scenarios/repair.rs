@@ -20,6 +20,7 @@ scenarios! {
     nodes_repair_one_at_a_time, RepairsOverlap => "at once";
     corrupt_nodes_without_a_healthy_peer_keep_voting_and_retain_their_tables, RepairWithoutSource => "stops voting";
     a_repair_does_not_use_a_peer_that_lags_behind_the_purged_log, RepairFromStaleSource => "were purged";
+    a_repair_finishes_after_every_known_peer_is_replaced, RepairIgnoresNewMembers => "not repaired";
     a_conflicting_log_tail_is_dropped, RepairKeepsConflictingLog => "does not start";
     a_repair_preserves_acknowledged_entries_newer_than_the_copied_state, RepairDropsLogTail => "a commit is lost";
     a_repair_preserves_a_vote_from_a_newer_term, RepairLowersVote => "lowered the vote";
@@ -156,6 +157,26 @@ async fn a_repair_does_not_use_a_peer_that_lags_behind_the_purged_log(seed: u64)
     scenario.require_never("the node starts", || scenario.cluster.replica(corrupt).is_some()).await?;
     scenario.cluster.start(current).await;
     scenario.await_convergence(&scenario.leader_and_followers).await
+}
+
+async fn a_repair_finishes_after_every_known_peer_is_replaced(seed: u64) -> ScenarioResult {
+    let scenario = Scenario::with_purged_logs(seed, |options| {
+        options.governor_appointment = seed.is_multiple_of(2).then_some(AppointmentTime::AtStart);
+    })
+    .await;
+    let (cluster, [leader, other, corrupt]) = (&scenario.cluster, scenario.leader_and_followers);
+    // Cut the links to the spare nodes too, so that the repair cannot finish before both replacements.
+    (1..=5).for_each(|id| scenario.cut_link(corrupt, id));
+    scenario.restart_with_corrupt_tables(corrupt).await;
+    for old in [other, leader] {
+        assert!(cluster.replace_node(old));
+        scenario.require_eventually("a node is not replaced", || !cluster.is_replacing_node()).await?;
+    }
+    require(scenario.is_repairing(corrupt), "the repair finishes too early")?;
+    scenario.fixture.network.heal();
+    scenario.require_eventually("the node is not repaired", || cluster.is_intact(corrupt)).await?;
+    let head = |id| cluster.replica(id).map(|(_, replica)| replica.state().head());
+    scenario.require_eventually("the node does not catch up", || head(corrupt) == head(5)).await
 }
 
 /// Creates a cluster whose former leader is down, with an uncommitted log tail that conflicts with, and extends beyond,
