@@ -116,7 +116,7 @@ planted_bugs() {
         --lib --test suite --no-fail-fast -- --nocapture injected_bugs:: injected_bugs_are_detected
 }
 
-# Rolling upgrades from real builds of releases 0.3.0 and 0.4.0. OLD_SERIATIM names one old binary to use instead.
+# Rolling upgrades from real builds of releases 0.4.0 and 0.5.0. OLD_SERIATIM names one old binary to use instead.
 mixed_versions() {
     local release source new="$target_dir/debug/seriatim"
     prepare
@@ -125,7 +125,7 @@ mixed_versions() {
         scripts/rehearse-upgrade "$OLD_SERIATIM" "$new"
         return
     fi
-    for release in 00cb6b1f e2d8b61a; do
+    for release in e2d8b61a 3a009664; do
         source="$target_dir/release-$release"
         mkdir -p "$source"
         git archive $release | tar -xC "$source"

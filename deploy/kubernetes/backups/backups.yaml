@@ -72,7 +72,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: backups
-          image: seriatim:0.5.0
+          image: seriatim:0.6.0
           resources:
             limits:
               cpu: "2"

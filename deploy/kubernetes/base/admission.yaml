@@ -33,7 +33,7 @@ spec:
       restartPolicy: OnFailure
       initContainers:
         - name: validators
-          image: seriatim:0.5.0
+          image: seriatim:0.6.0
           resources:
             limits:
               cpu: 500m
@@ -53,7 +53,7 @@ spec:
             - {name: validator-key, mountPath: /keys/validator, readOnly: true}
       containers:
         - name: provers
-          image: seriatim:0.5.0
+          image: seriatim:0.6.0
           resources:
             limits:
               cpu: 500m

@@ -98,7 +98,7 @@ spec:
             matchLabels: {app.kubernetes.io/component: node}
       containers:
         - name: node
-          image: seriatim:0.5.0
+          image: seriatim:0.6.0
           resources:
             limits:
               cpu: "4"

@@ -46,7 +46,7 @@ spec:
       terminationGracePeriodSeconds: 60
       containers:
         - name: prover
-          image: seriatim:0.5.0
+          image: seriatim:0.6.0
           resources:
             limits:
               cpu: "2"

@@ -52,7 +52,7 @@ spec:
             matchLabels: {app.kubernetes.io/component: validator}
       containers:
         - name: validator
-          image: seriatim:0.5.0
+          image: seriatim:0.6.0
           resources:
             limits:
               cpu: "4"

@@ -72,7 +72,7 @@ spec:
       terminationGracePeriodSeconds: 45
       containers:
         - name: desk
-          image: seriatim:0.5.0
+          image: seriatim:0.6.0
           resources:
             limits:
               cpu: "2"

@@ -140,7 +140,7 @@ impl Deployment {
         ensure!(self.prover || is_package, "Compose and the chart always run a prover: omit --no-prover");
         ensure!(self.image.is_none() || !is_package, "the package uses no image: omit --image");
         let is_image = |image: &String| is_alphanumeric_or_punctuation(image, "-_./:@");
-        ensure!(self.image.iter().all(is_image), "--image must look like registry.example.com/seriatim:0.5.0");
+        ensure!(self.image.iter().all(is_image), "--image must look like registry.example.com/seriatim:0.6.0");
         Ok(())
     }
 

@@ -245,7 +245,7 @@ fn only_protections_disabled_by_a_flag_count_as_accepted_risks() {
 fn helm_values_include_the_container_image_and_the_backup_storage_port() {
     let image = helm::image_values("registry:5000/seriatim");
     assert_eq!((&image["repository"], &image["tag"]), (&json!("registry:5000/seriatim"), &json!("")));
-    assert_eq!(helm::image_values("registry:5000/seriatim:0.5.0")["tag"], "0.5.0");
+    assert_eq!(helm::image_values("registry:5000/seriatim:0.6.0")["tag"], "0.6.0");
     for (text, port) in [("", 443), ("AWS_ENDPOINT_URL=http://s3", 80), ("AWS_ENDPOINT_URL=https://s3:9000/", 9000)] {
         assert_eq!(helm::storage_port(&::backup::StorageSettings::parse(text).unwrap(), "s3://bucket"), port);
     }

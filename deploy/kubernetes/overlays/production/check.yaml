@@ -40,7 +40,7 @@ spec:
       restartPolicy: Never
       containers:
         - name: check
-          image: registry.example.com/seriatim-harness:0.5.0
+          image: registry.example.com/seriatim-harness:0.6.0
           resources:
             limits:
               cpu: "2"

@@ -42,7 +42,7 @@ configMapGenerator:
       disableNameSuffixHash: true
 
 images:
-  - {name: seriatim, newName: registry.example.com/seriatim, newTag: 0.5.0}
+  - {name: seriatim, newName: registry.example.com/seriatim, newTag: 0.6.0}
 
 replicas:
   - {name: seriatim-node, count: 5}
