@@ -63,11 +63,10 @@ impl Desk {
             .map_err(|fault| DeskFault::InvalidSettings(fault.to_string()))?;
 
         let key_entries: Vec<String> =
-            signers.iter().map(|(name, signer)| key_entry(name, &**signer)).chain(party_files.clone()).collect();
+            signers.iter().map(|(name, signer)| key_entry(name, &**signer)).chain(party_files).collect();
         let keys = Arc::new(InventoryRecordingKeyService {
             service: options.key_service,
-            signers,
-            recorded_party_files: Mutex::new(party_files),
+            recorded_entries: Mutex::new(key_entries.iter().cloned().collect()),
             inventory: inventory.clone(),
         });
         let desk = Self::open(client, DeskOptions { key_service: keys, ..options })?;
@@ -166,21 +165,26 @@ pub(crate) fn add_to_inventory(inventory: &StateInventory, entry: &str) {
 #[derive(Debug)]
 struct InventoryRecordingKeyService {
     service: Arc<dyn KeyService>,
-    /// The signers, cached because a key service lists its keys only once.
-    signers: SignersByName,
-    /// The party file entries that are already in the inventory.
-    recorded_party_files: Mutex<BTreeSet<String>>,
+    /// The entries for keys and party files that are already in the inventory.
+    recorded_entries: Mutex<BTreeSet<String>>,
     inventory: StateInventory,
 }
 
 impl KeyService for InventoryRecordingKeyService {
     fn signers(&self) -> Result<SignersByName, DeskFault> {
-        Ok(self.signers.clone())
+        let signers = self.service.signers()?;
+        let mut recorded_entries = self.recorded_entries.lock();
+        for entry in signers.iter().map(|(name, signer)| key_entry(name, &**signer)) {
+            if recorded_entries.insert(entry.clone()) {
+                add_to_inventory(&self.inventory, &entry);
+            }
+        }
+        Ok(signers)
     }
 
     fn party_files(&self) -> Result<PartyFiles, DeskFault> {
         let files = self.service.party_files()?;
-        let mut recorded_entries = self.recorded_party_files.lock();
+        let mut recorded_entries = self.recorded_entries.lock();
         for (name, file) in files.iter().filter_map(|(name, file)| Some((name, file.as_ref().ok()?))) {
             let entry = party_file_entry(name, file);
             if !recorded_entries.contains(&entry) && has_any_listed_key(&*self.service, file) {

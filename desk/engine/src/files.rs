@@ -262,6 +262,7 @@ impl TradeFileService {
             mapping_overrides,
             saved_mapping_name: mapping,
         } = options;
+        self.names.rescan_keys().await;
         let execution_options = ExecutionOptions { dry_run, include_totals: with_sums, should_queue, file_id: id };
         let (calendar, owners) = (
             self.line_runner.instruction_service.calendar(),

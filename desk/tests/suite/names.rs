@@ -1,12 +1,16 @@
 //! Tests that real-world party names are accepted, and that a name is never silently reassigned.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use client::Key;
 use client::testkit::LocalLedger;
+use client::{Key, Signer};
 use desk::{DeskOptions, KeyDirectory};
+use desk_engine::{DeskFault, KeyService};
 use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, options, pay, response_json, run_process, strings_at, with_desk, with_fields};
@@ -221,10 +225,62 @@ fn desks_that_share_a_key_directory_create_only_one_key_per_name() {
     with_desk(async |desk, ledger, directory| {
         let second = TestDesk::open(ledger, directory, "second").await;
         for (name, again) in [("carol", "carol"), ("Crédit Agricole", "CRÉDIT AGRICOLE")] {
-            desk.post_ok("parties", json!({ "name": name })).await;
-            let refused = second.post("parties", json!({ "name": again })).await;
-            assert!(refused["code"] == NAME_TAKEN && field_contains(&refused, "detail", "restart"), "{refused}");
+            let created = desk.post_ok("parties", json!({ "name": name })).await;
+            let found = second.post_ok("parties", json!({ "name": again })).await;
+            assert_eq!((&found["address"], &found["has_key"]), (&created["address"], &json!(true)));
         }
         assert_eq!(fs::read_dir(directory.join("keys")).unwrap().count(), 4);
+    });
+}
+
+#[test]
+fn a_standby_desk_serves_a_new_customer_and_knows_its_earlier_settlements_and_holds() {
+    with_desk(async |desk, ledger, directory| {
+        let standby = TestDesk::open(ledger, directory, "standby").await;
+        let from_carol = |reference, amount| with_fields(&pay(reference, amount), json!({ "party": "carol" }));
+        desk.post_ok("parties", json!({ "name": "carol" })).await;
+        desk.settle(json!({ "action": "issue", "reference": "I", "party": "carol", "deliver": "10 X@carol" })).await;
+        let original = desk.settle(from_carol("paid", "1 X@carol")).await;
+        desk.queue(with_fields(&from_carol("held", "1 X@carol"), json!({ "hold": true }))).await;
+
+        assert_eq!(standby.settle(from_carol("paid", "1 X@carol")).await["transaction"], original["transaction"]);
+        assert_eq!(standby.error_code(from_carol("paid", "2 X@carol")).await, 419);
+        assert_eq!(standby.error_code(from_carol("held", "1 X@carol")).await, 419);
+        standby.settle(from_carol("new", "3 X@carol")).await;
+        assert_eq!(standby.free_balances("carol").await, ["6 X@carol"]);
+    });
+}
+
+/// A key store that takes 50 ms to list its keys, and counts how often it does.
+#[derive(Debug)]
+struct SlowKeyStore {
+    directory: KeyDirectory,
+    scan_count: AtomicUsize,
+}
+
+impl KeyService for SlowKeyStore {
+    fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
+        self.scan_count.fetch_add(1, Ordering::Relaxed);
+        std::thread::sleep(Duration::from_millis(50));
+        self.directory.signers()
+    }
+
+    fn create_key(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
+        self.directory.create_key(name)
+    }
+}
+
+#[test]
+fn unknown_names_cause_a_bounded_number_of_key_scans() {
+    with_desk(async |_, ledger, directory| {
+        let keys = Arc::new(SlowKeyStore { directory: KeyDirectory(directory.join("keys")), scan_count: 0.into() });
+        let options = DeskOptions { key_service: keys.clone(), ..options(directory, "second") };
+        let desk = TestDesk::open_with_options(ledger, options).await.unwrap();
+        desk.settle(pay("P", "1 USD")).await;
+        assert_eq!(keys.scan_count.load(Ordering::Relaxed), 1, "a known party needs no scan");
+        let unknown = (0..500).map(|number| with_fields(&pay("P", "1 USD"), json!({ "party": format!("n{number}") })));
+        desk.post("settlements", unknown.collect()).await;
+        let scan_count = keys.scan_count.load(Ordering::Relaxed);
+        assert!((2..100).contains(&scan_count), "{scan_count} scans");
     });
 }

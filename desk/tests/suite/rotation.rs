@@ -119,6 +119,16 @@ fn queued_instructions_wait_for_a_rotated_key_to_be_installed_while_other_partie
 }
 
 #[test]
+fn a_blocked_party_settles_as_soon_as_its_party_file_is_installed() {
+    with_desk(async |desk, ledger, directory| {
+        let file = rotate_key_on_ledger_only(ledger, directory, "keys/new.key").await;
+        wait_until(async || party_warnings(&desk).await.contains("Copy its current party file")).await;
+        install_party_file(directory, &file);
+        desk.settle(pay("P", "1 USD")).await;
+    });
+}
+
+#[test]
 fn a_fresh_desk_needs_the_marker_secret_and_then_honours_holds_and_cancellations() {
     with_desk(async |desk, ledger, directory| {
         desk.queue(["H", "C"].map(|it| with_fields(&pay(it, "1 USD"), json!({ "hold": true }))).into()).await;

@@ -127,7 +127,7 @@ pub(super) const WALLET_ERROR_CATALOGUE: &[CatalogueEntry] = &[
     },
     CatalogueEntry {
         meaning: "The desk does not hold this party's key.",
-        advice: "Check that `party` is the acting party. Add its key to the desk's key directory and restart the desk, or sign externally (`POST /v1/prepare`).",
+        advice: "Check that `party` is the acting party. Add its key to the desk's key directory, or sign externally (`POST /v1/prepare`).",
         ..invalid_argument_entry(codes::NO_SIGNING_KEY, "NoKey")
     },
     CatalogueEntry {

@@ -16,7 +16,7 @@ pub type PartyFiles = BTreeMap<String, Result<PartyFile, DeskFault>>;
 /// A store of signing keys, whose methods may block. To support an HSM or key service, implement this trait for the
 /// store and [`Signer`] for each key.
 pub trait KeyService: Send + Sync + Debug + 'static {
-    /// Returns the signers of all founding keys, by party name. Called once at startup.
+    /// Returns the signers of all founding keys, by party name. Called at startup, and before the desk refuses a party.
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault>;
 
     /// Returns the party files, which list the keys that have replaced each party's founding key. The desk calls this

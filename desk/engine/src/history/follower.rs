@@ -149,7 +149,9 @@ impl LedgerFollower {
         // Treat the history of a party as complete if the desk has just generated its key, because the party has no
         // earlier events.
         let is_new = || {
-            self.is_continuity_verified() && self.names.is_own_party(party) && !self.names.has_read_access_lapsed(party)
+            self.is_continuity_verified()
+                && !self.names.may_have_earlier_history(party)
+                && !self.names.has_read_access_lapsed(party)
         };
         let is_recorded = self.streamed_parties.borrow().contains(party) || is_new();
         let gaps = self.journal.gaps();

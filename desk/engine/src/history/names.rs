@@ -6,6 +6,7 @@
 mod amount;
 mod marker_secret;
 mod bindings;
+mod discovery;
 mod party_keys;
 mod read_credentials;
 mod review;
@@ -62,6 +63,7 @@ pub struct NameRegistry {
     marker_secrets_directory: PathBuf,
     policy_query: CoalescedRead<Result<Arc<[PolicyStatus]>, Problem>>,
     key_change_count: watch::Sender<u64>,
+    key_scans: discovery::KeyScans,
     /// The party file errors that were last logged, so that they are not logged again. The lock is held while the party
     /// files are reloaded.
     logged_party_file_errors: Mutex<Vec<String>>,
@@ -97,6 +99,9 @@ impl NameRegistry {
         let mut own_parties: BTreeMap<_, _> =
             signers.iter().map(|(name, signer)| (name.clone(), signer.party())).collect();
         let party_files = read_party_files(&*keys, &mut own_parties)?;
+        if own_parties.is_empty() {
+            tracing::info!("no NAME.key files found: the desk cannot act for any party until a key is created");
+        }
         let mut founding_keys: BTreeMap<_, _> = own_parties.values().map(|party| (*party, None)).collect();
         founding_keys.extend(signers.into_values().map(|signer| (signer.party(), Some(signer))));
         let followed: BTreeSet<Party> = own_parties.values().chain(&external_parties).copied().collect();
@@ -112,6 +117,7 @@ impl NameRegistry {
             marker_secrets_directory: directory.join(marker_secret::MARKER_SECRETS_DIRECTORY),
             policy_query: CoalescedRead::default(),
             key_change_count: watch::Sender::default(),
+            key_scans: discovery::KeyScans::default(),
             logged_party_file_errors: Mutex::default(),
             client: client.clone(),
             credentials_file: directory.join("passes.txt"),
@@ -150,20 +156,26 @@ impl NameRegistry {
         self.state.lock()
     }
 
+    /// Reads the address book, and reconciles it with these key names and the stored bindings.
+    fn reconcile_names(
+        &self,
+        parties_by_key_name: &BTreeMap<String, Party>,
+        state: &NameRegistryState,
+    ) -> Result<ReconciledNames, DeskFault> {
+        let read = |base| self.disk.read_address_book(&self.address_book_file, base);
+        let sources =
+            NameSources { parties_by_key_name, external_parties: &state.external_parties, read_address_book: &read };
+        sources.reconcile(&state.bindings).map_err(DeskFault::InvalidSettings)
+    }
+
     /// Reloads the address book, saves its name bindings, and only then publishes it.
     fn refresh(&self, state: &mut NameRegistryState) -> Result<(), DeskFault> {
-        let read = |base| self.disk.read_address_book(&self.address_book_file, base);
-        let sources = NameSources {
-            parties_by_key_name: &state.parties_by_key_name,
-            external_parties: &state.external_parties,
-            read_address_book: &read,
-        };
         let ReconciledNames {
             address_book: book,
             bindings,
             rebinding_warnings: changes,
             unresolved_warnings: open_issues,
-        } = sources.reconcile(&state.bindings).map_err(DeskFault::InvalidSettings)?;
+        } = self.reconcile_names(&state.parties_by_key_name, state)?;
         if bindings != state.bindings || !state.are_bindings_saved {
             let write_result = self.disk.write_text(&self.bindings_file, &bindings.to_string());
             write_result.map_err(|fault| DeskFault::file(&self.bindings_file, fault))?;
@@ -283,46 +295,51 @@ impl NameRegistry {
     pub fn create_party(&self, name: &str) -> Result<Party, EngineError> {
         let name = AddressBook::valid_name(name).map_err(name_error)?;
         let mut state = self.lock();
-        if let Ok(party) = self.address_book().party(&name)
-            && state
-                .parties_by_key_name
-                .iter()
-                .any(|(key, key_party)| *key_party == party && AddressBook::is_same_name(key, &name))
-        {
+        let own_party = |state: &NameRegistryState| {
+            let has_key = |party: &Party| {
+                state.parties_by_key_name.iter().any(|(key, it)| it == party && AddressBook::is_same_name(key, &name))
+            };
+            self.address_book().party(&name).ok().filter(has_key)
+        };
+        if let Some(party) = own_party(&state) {
             return Ok(party);
         }
         self.refresh(&mut state).map_err(address_book_error)?;
-        if let Some(reason) = self.key_creation_refusal_reason(&state.bindings, &name) {
-            return Err(EngineError::NameTaken(reason));
-        }
-        let signer =
-            self.key_service.create_key(&name).map_err(|fault| match matches!(fault, DeskFault::InUse(_)) {
-                true => EngineError::NameTaken(format!(
-                    "a key for {} was created after this desk started, possibly by another desk: restart this desk to \
-                 use it",
-                    quoted_text(&name)
-                )),
-                false => report_storage_failure("key store", fault).into(),
-            })?;
-        let party = signer.party();
-        let signer = PartyKeys::new(&self.client, &self.weak_self, party, Some(signer));
-        self.client.read_for(signer.clone());
-        // Publish the key before following the party, so that the follower knows that the party has no history. Do both
-        // before the name becomes visible.
-        self.keys_by_party.send_modify(|signers| drop(signers.insert(party, signer)));
-        self.followed_parties.send_if_modified(|followed| followed.insert(party));
-        state.parties_by_key_name.insert(name, party);
-        self.refresh(&mut state).map_err(address_book_error)?;
-        Ok(party)
+        let refusal = match self.key_creation_refusal_reason(&state.bindings, &name) {
+            Some(reason) => reason,
+            None => match self.key_service.create_key(&name) {
+                Ok(signer) => {
+                    let party = signer.party();
+                    self.publish_keys(PartyKeys::new(&self.client, &self.weak_self, party, Some(signer)));
+                    state.parties_by_key_name.insert(name, party);
+                    self.refresh(&mut state).map_err(address_book_error)?;
+                    return Ok(party);
+                }
+                Err(DeskFault::InUse(_)) => {
+                    format!("a key for {} exists, but cannot be loaded: see the desk's log", quoted_text(&name))
+                }
+                Err(fault) => return Err(report_storage_failure("key store", fault).into()),
+            },
+        };
+        // Another desk that shares the key store may have created the key.
+        self.add_new_parties(&mut state);
+        own_party(&state).ok_or(EngineError::NameTaken(refusal))
+    }
+
+    /// Starts to act for a party. Call this before the party's name becomes visible.
+    fn publish_keys(&self, keys: Arc<PartyKeys>) {
+        let party = keys.party();
+        self.client.read_for(keys.clone());
+        // Publish the keys before following the party, so that the follower knows whether the party has a history.
+        self.keys_by_party.send_modify(|all| drop(all.insert(party, keys)));
+        self.followed_parties.send_modify(|followed| _ = followed.insert(party));
     }
 
     fn key_creation_refusal_reason(&self, bindings: &NameBindings, name: &str) -> Option<String> {
         let name_taken_message = |binding: &NameBinding| {
             let (name, address) = (quoted_text(&binding.name), binding.party.address());
             match self.address_book().entry(&binding.name) {
-                Some(_) => {
-                    format!("{name} already refers to {address}. If another desk created its key, restart this desk")
-                }
+                Some(_) => format!("{name} already refers to {address}: choose another name"),
                 None => format!("{name} previously referred to {address}. {REBINDING_ADVICE}"),
             }
         };

@@ -41,6 +41,11 @@ impl RequestParser {
         request: &QueuedRequest,
         is_dry_run: bool,
     ) -> Result<(SettlementReference, InstructionDetails), EngineError> {
+        let amounts = [Some(request.deliver.as_str()), request.receive.as_deref()];
+        self.dependencies
+            .names
+            .rescan_keys_unless_usable(&request.party, request.counterparty.as_deref(), amounts)
+            .await;
         let (action, party) = (request.action, self.dependencies.names.resolve_party("party", &request.party)?);
         caller.check_may_act_for(&party)?;
         self.dependencies.names.signer(&party)?;

@@ -130,6 +130,7 @@ impl DryRun {
     /// Starts checking the next instruction, which is at `index` in the request.
     pub async fn check(&mut self, index: usize, instruction: Instruction) -> PendingDryRunCheck {
         let permit = Arc::clone(&self.lookup_permits).acquire_owned().await;
+        self.request.service.names.rescan_keys_for(&instruction).await;
         let (to_next, next) = oneshot::channel();
         let (request, previous_forecast) = (Arc::clone(&self.request), self.forecast_receiver.replace(next));
         PendingDryRunCheck(seams::tasks::spawn(async move {

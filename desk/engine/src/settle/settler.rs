@@ -141,6 +141,7 @@ impl Settler {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         let permit = timeout_at(deadline, Arc::clone(&self.in_flight_permits).acquire_owned()).await;
         let permit = permit.map_err(|_elapsed| Problem::overloaded(Duration::from_secs(1)))?;
+        self.names.rescan_keys_for(&instruction).await;
         let (settler, ticket) = (Arc::clone(self), self.issue_ticket(&instruction));
         let task = seams::tasks::spawn(async move {
             let _permit = permit;

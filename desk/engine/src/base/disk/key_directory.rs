@@ -128,9 +128,6 @@ impl KeyService for KeyDirectory {
             };
             signers.insert(name, Arc::new(Key::load(&path).map_err(directory_error)?));
         }
-        if signers.is_empty() && self.party_file_paths_by_name()?.is_empty() {
-            tracing::info!(folder = %self.0.display(), "no NAME.key files found: the desk cannot act for any party until a key is created");
-        }
         Ok(signers)
     }
 

@@ -215,9 +215,12 @@ impl LedgerFollower {
         let cause = if next == beginning { GapCause::NewJournal } else { GapCause::Pause };
         let mut gaps = vec![gap(cause, next, retained_from, parties.clone())];
         gaps.push(match self.is_continuity_verified() {
-            // For parties added while the desk is running, record missing history only if they sign externally. A key
-            // that the desk has just generated has no history.
-            true => gap(GapCause::AddedParty, beginning, next, keyless(&added)),
+            // For parties added while the desk is running, record missing history unless the desk has just generated
+            // their keys.
+            true => {
+                let with_history = added.iter().filter(|it| self.names.may_have_earlier_history(it));
+                gap(GapCause::AddedParty, beginning, next, with_history.copied().collect())
+            }
             false if old.is_empty() => gap(GapCause::NewJournal, beginning, pruned_end, added),
             false => gap(GapCause::AddedParty, beginning, pruned_end, added),
         });

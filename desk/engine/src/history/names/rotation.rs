@@ -24,7 +24,7 @@ use crate::base::error::EngineError;
 
 /// How long a key refresh waits for the key service. The timeout ensures that a hung service cannot keep the desk from
 /// noticing a pending key recovery on the ledger.
-const KEY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const KEY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The suffix of the message for a party that is blocked by an unavailable HSM. Unlike a missing key, this condition is
 /// retryable.
@@ -87,8 +87,7 @@ impl NameRegistry {
             self.key_service.party_files().map_or_else(|fault| vec![Err(fault)], |all| all.into_values().collect())
         {
             match file {
-                Ok(file) if self.is_own_party(&file.party) => files.push(file),
-                Ok(file) => faults.push(format!("{} is a new party: restart the desk to use it", file.party.address())),
+                Ok(file) => files.push(file),
                 Err(fault) => faults.push(fault.to_string()),
             }
         }

@@ -188,7 +188,7 @@ impl MovementRecorder {
         self.discard_rolled_back_movements(incarnation).await?;
         let mut streamed_parties = self.follower.watch_streamed_parties();
         let followed_parties = streamed_parties.borrow_and_update().clone();
-        let is_new = |party: &Party| self.names.is_own_party(party) && !start.parties.contains(party);
+        let is_new = |party: &Party| !self.names.may_have_earlier_history(party) && !start.parties.contains(party);
         let new_parties: BTreeSet<Party> = followed_parties.iter().copied().filter(is_new).collect();
         let enrol = || {
             let (followed_parties, new_parties) = (followed_parties.clone(), new_parties.clone());

@@ -1,0 +1,147 @@
+//! Reads the key store again before the desk refuses a party, so that a new or rotated key works at once.
+//!
+//! Requests can name any number of unknown parties, so these scans are limited to a share of the time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use client::AddressBook;
+use ledger::Party;
+use seams::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::NameRegistry;
+use super::party_keys::PartyKeys;
+use super::rotation::KEY_SERVICE_TIMEOUT;
+use crate::base::error::DeskFault;
+use crate::base::shared_read::CoalescedRead;
+use crate::model::instruction::{Instruction, InstructionAction};
+
+/// Scans take at most one part in this many of the time, averaged over [`SCAN_BUDGET_PERIOD`].
+const SCAN_TIME_DIVISOR: u32 = 10;
+const SCAN_BUDGET_PERIOD: Duration = Duration::from_secs(10);
+
+/// The state of the scans that requests trigger.
+#[derive(Debug, Default)]
+pub(super) struct KeyScans {
+    shared_scan: CoalescedRead<()>,
+    /// When the budget is full again.
+    budget_restored_at: Mutex<Option<Instant>>,
+    /// The error of the latest scan, so that it is logged only once.
+    last_error: Mutex<Option<String>>,
+}
+
+impl NameRegistry {
+    /// Reads the key store again if the desk cannot act for the party `actor`, or does not know `counterparty` or the
+    /// issuer in one of `amounts`.
+    pub(crate) async fn rescan_keys_unless_usable(
+        &self,
+        actor: &str,
+        counterparty: Option<&str>,
+        amounts: [Option<&str>; 2],
+    ) {
+        let book = self.address_book();
+        let mut others = amounts.into_iter().flatten().filter_map(|amount| amount.rsplit_once('@'));
+        let is_usable = book.party(actor).is_ok_and(|party| self.can_act_for(&party))
+            && counterparty.is_none_or(|name| book.party(name).is_ok())
+            && others.all(|(_, issuer)| {
+                book.party(issuer.split_whitespace().next().unwrap_or_default()).is_ok() || book.party(issuer).is_ok()
+            });
+        if !is_usable {
+            Box::pin(self.rescan_keys()).await;
+        }
+    }
+
+    /// Reads the key store again if the desk would refuse the instruction because of a party.
+    pub(crate) async fn rescan_keys_for(&self, instruction: &Instruction) {
+        let Instruction { action, party, counterparty, deliver, receive, .. } = instruction;
+        let amounts = [deliver.as_deref(), receive.as_deref()];
+        self.rescan_keys_unless_usable(party, counterparty.as_deref(), amounts).await;
+        if let (InstructionAction::Swap, Some(counterparty)) = (action, counterparty) {
+            self.rescan_keys_unless_usable(counterparty, None, [None, None]).await;
+        }
+    }
+
+    /// Reads the key store again if `name` identifies no party.
+    pub async fn rescan_keys_unless_known(&self, name: &str) {
+        if self.address_book().party(name).is_err() {
+            Box::pin(self.rescan_keys()).await;
+        }
+    }
+
+    /// Adds the parties whose keys have appeared in the key store, and rechecks the parties that are blocked. Does
+    /// nothing while the budget for scans is used up.
+    pub async fn rescan_keys(&self) {
+        let budget_restored_at = &self.key_scans.budget_restored_at;
+        let is_exhausted = budget_restored_at.lock().is_some_and(|at| at > Instant::now() + SCAN_BUDGET_PERIOD);
+        if is_exhausted {
+            return;
+        }
+        let scan = async {
+            let started_at = Instant::now();
+            drop(timeout(KEY_SERVICE_TIMEOUT, Box::pin(self.scan_key_store())).await);
+            let mut restored_at = budget_restored_at.lock();
+            *restored_at =
+                Some(restored_at.unwrap_or(started_at).max(started_at) + started_at.elapsed() * SCAN_TIME_DIVISOR);
+        };
+        self.key_scans.shared_scan.fetch(scan).await;
+    }
+
+    async fn scan_key_store(&self) {
+        let Some(names) = self.weak_self.upgrade() else { return };
+        let has_new_parties = self.disk.run(move || names.add_new_parties(&mut names.lock())).await == Ok(true);
+        let own_parties: Vec<Party> = self.keys_by_party.borrow().keys().copied().collect();
+        if has_new_parties || self.is_any_blocked(&own_parties) {
+            // If the ledger is unreachable, the request proceeds with what the desk already knows.
+            drop(self.refresh_keys().await);
+        }
+    }
+
+    /// Adds the parties whose keys have appeared in the key store, and returns whether there were any. Blocks on the key
+    /// service.
+    pub(super) fn add_new_parties(&self, state: &mut super::NameRegistryState) -> bool {
+        let result = self.try_add_new_parties(state);
+        let error = result.as_ref().err().map(ToString::to_string);
+        if std::mem::replace(&mut *self.key_scans.last_error.lock(), error.clone()) != error
+            && let Some(error) = error
+        {
+            tracing::warn!(error, "new keys cannot be loaded");
+        }
+        result.unwrap_or(false)
+    }
+
+    fn try_add_new_parties(&self, state: &mut super::NameRegistryState) -> Result<bool, DeskFault> {
+        let signers = self.key_service.signers()?;
+        let mut found: BTreeMap<_, _> = signers.iter().map(|(name, signer)| (name.clone(), signer.party())).collect();
+        let mut files = super::read_party_files(&*self.key_service, &mut found)?;
+        // Renaming or replacing a key takes effect only at the next start.
+        let is_key_name = |name: &str| state.parties_by_key_name.keys().any(|it| AddressBook::is_same_name(it, name));
+        found.retain(|name, party| !self.is_own_party(party) && !is_key_name(name));
+        if found.is_empty() {
+            return Ok(false);
+        }
+        let mut parties_by_key_name = state.parties_by_key_name.clone();
+        parties_by_key_name.extend(found.clone());
+        self.reconcile_names(&parties_by_key_name, state)?;
+        files.sort_by_key(|file| file.changes.len());
+        for (name, party) in found {
+            tracing::info!(name, party = party.address(), "found a new key");
+            let founding_key = signers.values().find(|signer| signer.party() == party).cloned();
+            let keys = PartyKeys::new(&self.client, &self.weak_self, party, founding_key);
+            keys.state().may_have_earlier_history = true;
+            if let Some(file) = files.iter().rfind(|file| file.party == party) {
+                keys.load(&self.client, &*self.key_service, file.clone());
+            }
+            self.publish_keys(keys);
+        }
+        state.parties_by_key_name = parties_by_key_name;
+        self.key_change_count.send_modify(|count| *count += 1);
+        self.refresh(state).map(|()| true)
+    }
+
+    /// Whether the party may have events that the journal has not recorded, when the running desk begins to follow it.
+    /// A key that this desk has just generated has none.
+    pub(crate) fn may_have_earlier_history(&self, party: &Party) -> bool {
+        self.keys_of(party).is_none_or(|keys| keys.state().may_have_earlier_history)
+    }
+}
