@@ -11,6 +11,7 @@
 pub mod identifier;
 mod party;
 mod id_map;
+mod key_cache;
 pub mod protocol;
 pub mod quantity;
 pub mod asset;

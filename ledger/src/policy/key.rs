@@ -7,16 +7,19 @@ use std::sync::Arc;
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair, ParsedPublicKey, UnparsedPublicKey,
+    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair, ParsedPublicKey,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::identifier::{IdentifierSyntax, Party};
+use crate::key_cache::KeyCache;
 use crate::party::is_usable_key;
 use crate::signature::{Signature, SignatureClaim, all_hold};
 
 /// The order of the P-256 group (SEC 2, section 2.4.2), as its high and low halves.
 const P256_ORDER: (u128, u128) = (0xffff_ffff_0000_0000_ffff_ffff_ffff_ffff, 0xbce6_faad_a717_9e84_f3b9_cac2_fc63_2551);
+
+static P256_KEY_CACHE: KeyCache<[u8; 33], Arc<ParsedPublicKey>> = KeyCache::new();
 
 /// Signatures by key. The encoding lists keys in strictly ascending order, so a key cannot sign twice.
 pub type KeySignatures = BTreeMap<PublicKey, Signature>;
@@ -63,8 +66,11 @@ impl PublicKey {
                 SignatureClaim { signer: Party::from_bytes(*bytes), message: *message, signature: *signature }.holds()
             }
             Self::P256(point) => {
-                let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point);
-                self.normalize(*signature) == *signature && key.verify(message, signature.as_bytes()).is_ok()
+                let parse = || ParsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).ok().map(Arc::new);
+                self.normalize(*signature) == *signature
+                    && P256_KEY_CACHE
+                        .get_or_parse(point, parse)
+                        .is_some_and(|key| key.verify_sig(message, signature.as_bytes()).is_ok())
             }
         }
     }

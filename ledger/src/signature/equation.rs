@@ -8,8 +8,7 @@
 //! caches decompressed keys. The tests compare its results with `ed25519-zebra`.
 #![expect(clippy::arithmetic_side_effects, reason = "arithmetic on scalars is modular")]
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::{LazyLock, PoisonError, RwLock};
+use std::collections::BTreeMap;
 
 use aws_lc_rs::digest::{SHA512, digest};
 use curve25519_dalek::constants::ED25519_BASEPOINT_POINT;
@@ -19,12 +18,9 @@ use curve25519_dalek::{EdwardsPoint, Scalar};
 
 use super::SignatureClaim;
 use crate::identifier::{Party, tagged_hash};
+use crate::key_cache::KeyCache;
 
-/// The capacity of the cache of decompressed keys, which then takes at most 13 MB. The cache is cleared when it is
-/// full.
-const CACHED_KEYS_MAX: usize = 50_000;
-
-static KEY_CACHE: LazyLock<RwLock<HashMap<Party, EdwardsPoint>>> = LazyLock::new(RwLock::default);
+static KEY_CACHE: KeyCache<Party, EdwardsPoint> = KeyCache::new();
 
 /// Whether all signatures are valid under ZIP-215.
 pub(super) fn verify_batch(claims: &[SignatureClaim]) -> bool {
@@ -75,16 +71,7 @@ fn derive_batch_weights(claims: &[SignatureClaim]) -> impl Iterator<Item = Scala
 }
 
 fn decompress_key(key: &Party) -> Option<EdwardsPoint> {
-    if let Some(cached) = KEY_CACHE.read().unwrap_or_else(PoisonError::into_inner).get(key) {
-        return Some(*cached);
-    }
-    let point = CompressedEdwardsY(*key.as_bytes()).decompress()?;
-    let mut keys = KEY_CACHE.write().unwrap_or_else(PoisonError::into_inner);
-    if keys.len() >= CACHED_KEYS_MAX {
-        keys.clear();
-    }
-    keys.insert(*key, point);
-    Some(point)
+    KEY_CACHE.get_or_parse(key, || CompressedEdwardsY(*key.as_bytes()).decompress())
 }
 
 #[cfg(test)]
