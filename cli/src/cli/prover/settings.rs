@@ -76,7 +76,7 @@ service::settings! {
         #[arg(long, env = "SERIATIM_ATTEST_INTERVAL_MS", value_name = "MILLISECONDS")]
         attest_interval_ms: u64,
         /// Threads for signature verification and pattern extraction, up to 256. With 1, the replay shares that thread
-        /// [default: one per core, at most 8]
+        /// [default: one per core]
         #[arg(long, env = "SERIATIM_WORKERS", value_name = "COUNT")]
         workers: usize,
         /// Format of log lines [default: text]
@@ -163,7 +163,7 @@ fn non_empty_setting(flag: &str, setting: Option<String>) -> Result<Option<Strin
 
 fn worker_count(setting: Option<usize>) -> Result<NonZeroUsize, ConfigFault> {
     let count = service::settings::check_range("--workers", setting, 1..=256)?
-        .unwrap_or(service::resources::available_cores().get().min(8));
+        .unwrap_or(service::resources::available_cores().get());
     Ok(NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN))
 }
 
