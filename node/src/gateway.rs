@@ -79,7 +79,7 @@ pub struct ClientRate {
 /// traces omit the attestation span.
 const PENDING_ATTESTATION_SPANS_MAX: usize = 1_024;
 
-/// How often the in-flight limits are recomputed from the round-trip times and the number of busy validators.
+/// How often the in-flight limits are recomputed from the round-trip times, the log sync time and the validators' load.
 const WINDOW_UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Adds artificial delays to submissions, so that a benchmark can simulate a slower ledger. Never used in production.
@@ -275,6 +275,19 @@ impl PendingSubmission {
     fn total_bytes(&self) -> usize {
         self.transactions.iter().map(Bytes::len).sum()
     }
+
+    /// The work of validating the submission, in ordinary transactions.
+    fn work(&self) -> usize {
+        self.policy_validation_cost.total_work(self.transactions.len(), self.total_bytes())
+    }
+
+    /// Estimates how many submissions like this one fill a bundle.
+    fn count_per_bundle(&self, options: &GatewayOptions, work_max: usize) -> usize {
+        let bytes = self.total_bytes() + self.policy_validation_cost.equivalent_transaction_bytes();
+        (options.bundle_transactions_max / self.transactions.len())
+            .min(options.bundle_bytes_max / bytes.max(1))
+            .min(work_max / self.work())
+    }
 }
 
 /// Enqueues a submission at the given time. If the gateway has stopped by then, the submitter's reply channel is
@@ -325,7 +338,7 @@ impl Gateway {
         gateway
     }
 
-    /// Adjusts the in-flight limits as round-trip times, validator load and leadership change, until the sequencer
+    /// Adjusts the in-flight limits as round-trip times, sync times, validator load and leadership change, until the sequencer
     /// stops.
     async fn adjust_in_flight_window(self) {
         let GatewayInner { dependencies, options, in_flight_window: window, linger_estimator: linger, .. } = &*self.0;
@@ -334,9 +347,14 @@ impl Gateway {
         while !matches!(timeout(WINDOW_UPDATE_INTERVAL, leadership.changed()).await, Ok(Err(_))) {
             let delay = dependencies.round_trips.estimated_commit_latency(&dependencies.sequencer.status());
             let capacity = dependencies.validator_pool.capacity(&dependencies.state.configuration().validators);
-            // Lower the count of busy validators gradually, because a sample may fall in the pause between two bundles.
-            busy = (capacity.total_bundle_slots - capacity.idle_bundle_slots).max(busy.saturating_sub(1));
-            window.send_replace(InFlightWindow::for_network_delay(delay, options).with_busy_validators(busy, options));
+            // Lower the count of bundles gradually, because a sample may fall in the pause between two bundles.
+            busy = capacity.in_flight_bundle_count.max(busy.saturating_sub(1));
+            let sync_time = dependencies.sequencer.sustained_log_sync_time().unwrap_or_default();
+            window.send_replace(
+                InFlightWindow::for_network_delay(delay, options)
+                    .with_log_sync_time(sync_time, options)
+                    .with_bundles_in_validation(busy, options),
+            );
             if delay.abs_diff(delay_at_last_reset) > crate::round_trips::SAME_REGION_RTT_MAX {
                 delay_at_last_reset = delay;
                 linger.reset();

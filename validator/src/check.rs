@@ -3,6 +3,7 @@
 //! A bundle is split into slices of whole submissions. Each slice is decoded and checked on one core, and its
 //! signatures are verified together. The split affects only the speed.
 
+use std::ops::Range;
 use std::sync::OnceLock;
 
 use injected_bugs::{InjectedBug, is_injected};
@@ -16,14 +17,13 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, Rejection};
 use seams::Compute;
 
-/// The minimum number of transactions in each parallel validation job. Batch signature verification uses Pippenger's
-/// method above about a hundred signatures. Compared with a batch of 128, each signature takes 25% longer in a batch of
-/// 64, and 10% less in a batch of 1,024.
-const TRANSACTIONS_PER_SLICE_MIN: usize = 128;
+use crate::policy_work::PolicyValidationCost;
 
-/// The maximum number of parallel validation jobs per bundle. This keeps 16 cores busy, and still gives each job of a
-/// full bundle (4,096 transactions) enough signatures for efficient batch verification.
-const SLICES_PER_BUNDLE_MAX: usize = 16;
+/// The minimum work of each parallel validation job, in ordinary transactions. Batch signature verification uses
+/// Pippenger's method above about a hundred signatures. Compared with a batch of 128, each signature takes 25% longer
+/// in a batch of 64, and 10% less in a batch of 1,024. Large transactions and P-256 signatures gain nothing from
+/// batches, so a few of them fill a job.
+const WORK_PER_SLICE_MIN: usize = 128;
 
 /// The maximum size of a bundle that is validated inline, because verifying a few signatures costs no more than
 /// switching threads. Inline validation runs on the async runtime, so it must never wait for parallel jobs.
@@ -82,12 +82,11 @@ pub fn validate_bundle(
     limits: &Limits,
     compute: &dyn Compute,
 ) -> BundleVerdicts {
-    let transactions = transactions_per_slice(layout.members().len());
-    validate_in_slices(bytes, layout, identity, limits, &ParallelCompute(compute), transactions)
+    validate_in_slices(bytes, layout, identity, limits, &ParallelCompute(compute), WORK_PER_SLICE_MIN)
 }
 
-/// Validates a bundle like [`validate_bundle`], with an explicit slice size. Each slice takes whole submissions until
-/// it has at least `slice_transactions` transactions.
+/// Validates a bundle like [`validate_bundle`], with an explicit minimum for the average work of a slice, in ordinary
+/// transactions.
 ///
 /// # Panics
 /// If `layout` was not read from `bytes`.
@@ -98,9 +97,9 @@ pub fn validate_in_slices(
     identity: &LedgerIdentity,
     limits: &Limits,
     parallel: &dyn Parallel,
-    slice_transactions: usize,
+    slice_work_min: usize,
 ) -> BundleVerdicts {
-    let slices = split_into_slices(layout.submissions(), slice_transactions);
+    let slices = split_into_slices(bytes, layout, slice_work_min);
     let slice_verdicts: Vec<OnceLock<Vec<Result<(), Rejection>>>> = slices.iter().map(|_| OnceLock::new()).collect();
     parallel.for_each(slices.len(), &|position| {
         slice_verdicts[position].get_or_init(|| check_slice(bytes, layout, slices[position], identity, limits));
@@ -115,22 +114,25 @@ pub fn validate_in_slices(
     BundleVerdicts { verdicts }
 }
 
-/// Returns the number of transactions to validate in each parallel job. The number of jobs is a power of two, so that
-/// they divide evenly among cores.
-fn transactions_per_slice(transactions: usize) -> usize {
-    let slices = (1 << (transactions / TRANSACTIONS_PER_SLICE_MIN).max(1).ilog2()).min(SLICES_PER_BUNDLE_MAX);
-    transactions.div_ceil(slices).max(1)
-}
-
-fn split_into_slices(submissions: &[Submission], slice_transactions: usize) -> Vec<&[Submission]> {
+/// Splits a bundle into runs of whole submissions that need about equal work.
+fn split_into_slices<'a>(bytes: &[u8], layout: &'a BundleLayout, slice_work_min: usize) -> Vec<&'a [Submission]> {
+    let transaction_work =
+        |range: &Range<usize>| PolicyValidationCost::estimate(&[&bytes[range.clone()]]).total_work(1, range.len());
+    let submission_work = |submission: &Submission| -> usize {
+        layout.members()[submission.members.clone()].iter().map(transaction_work).sum()
+    };
+    let work: Vec<usize> = layout.submissions().iter().map(submission_work).collect();
+    let total_work: usize = work.iter().sum();
+    let slice_work = total_work.div_ceil((total_work / slice_work_min).max(1));
     let mut slices = Vec::new();
-    let mut rest = submissions;
-    while let Some(first) = rest.first() {
-        let filled_at = first.members.start.saturating_add(slice_transactions);
-        let last_submission_index = rest.partition_point(|submission| submission.members.end < filled_at);
-        let (slice, after) = rest.split_at(rest.len().min(last_submission_index + 1));
-        slices.push(slice);
-        rest = after;
+    let mut start = 0;
+    let mut accumulated_work = 0;
+    for (end, submission_work) in (1..).zip(&work) {
+        accumulated_work += submission_work;
+        if accumulated_work >= slice_work * (slices.len() + 1) || end == work.len() {
+            slices.push(&layout.submissions()[start..end]);
+            start = end;
+        }
     }
     slices
 }
@@ -144,7 +146,7 @@ enum DecodedSubmission {
 
 fn decode_submission(bytes: &[u8], layout: &BundleLayout, submission: &Submission) -> DecodedSubmission {
     let ranges = &layout.members()[submission.members.clone()];
-    let decode = |range: &std::ops::Range<usize>| ReceivedTransaction::decode(&bytes[range.clone()]).ok();
+    let decode = |range: &Range<usize>| ReceivedTransaction::decode(&bytes[range.clone()]).ok();
     let members: Vec<Option<ReceivedTransaction>> = ranges.iter().map(decode).collect();
     if members.iter().all(Option::is_some) {
         DecodedSubmission::Complete(members.into_iter().flatten().collect())
@@ -192,17 +194,4 @@ fn malformed_submission_verdicts(decodable: &[bool]) -> impl Iterator<Item = Res
     let malformed = Rejection::Malformed {};
     let rejected_with_group = Rejection::GroupMemberRejected { member, code: malformed.code() };
     decodable.iter().map(move |decodable| Err(if *decodable { rejected_with_group.clone() } else { malformed.clone() }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_slice_size_depends_on_the_bundle_size() {
-        let rows = [(0, 1), (1, 1), (128, 128), (255, 255), (256, 128), (400, 200), (1_024, 128), (4_096, 256)];
-        for (transactions, slice) in rows {
-            assert_eq!(transactions_per_slice(transactions), slice, "{transactions} transactions");
-        }
-    }
 }

@@ -1,5 +1,4 @@
-//! Detects transactions that use signing policies (transaction format 2), and estimates the extra work of validating
-//! them.
+//! Estimates the work of validating transactions, and detects those that use signing policies (transaction format 2).
 //!
 //! Bundles are sized in bytes, which underestimates transactions that consist mostly of signatures.
 
@@ -17,6 +16,11 @@ const ED25519_VALIDATION_COST_BYTES: usize = 400;
 /// The cost of validating one P-256 key, expressed in bytes of ordinary transactions. P-256 costs more than Ed25519,
 /// because its signatures cannot be verified in batches.
 const P256_VALIDATION_COST_BYTES: usize = 4 * ED25519_VALIDATION_COST_BYTES;
+
+/// The size up to which a transaction is one unit of work.
+const ORDINARY_TRANSACTION_BYTES_MAX: usize = 2048;
+/// The number of further bytes that count as one more unit of work.
+const BYTES_PER_UNIT_OF_WORK: usize = 512;
 
 /// The work that signing policies add to validation, expressed in bytes of ordinary transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +50,14 @@ impl PolicyValidationCost {
     #[must_use]
     pub const fn equivalent_transaction_bytes(self) -> usize {
         self.0
+    }
+
+    /// Returns the work of validating `transactions` transactions with a total size of `bytes` and with this extra cost.
+    /// The unit is one ordinary transaction.
+    #[must_use]
+    pub const fn total_work(self, transactions: usize, bytes: usize) -> usize {
+        let ordinary_bytes = transactions.saturating_mul(ORDINARY_TRANSACTION_BYTES_MAX);
+        transactions + bytes.saturating_add(self.0).saturating_sub(ordinary_bytes) / BYTES_PER_UNIT_OF_WORK
     }
 
     fn estimate_transaction(received: &ReceivedTransaction) -> Self {

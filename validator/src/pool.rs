@@ -1,9 +1,9 @@
 //! Obtains certificates for a gateway, by distributing bundles over the known validators.
 //!
 //! Input: a bundle and the active validator set. Output: the required number of agreeing certificates from different
-//! validators. The pool has four parts. [`roster`] tracks the validators and chooses among them, [`call`] sends one
-//! request to one validator and verifies the response, [`round`] certifies one bundle, and a background task in this
-//! file probes validators that failed or may be distant.
+//! validators. [`roster`] tracks the validators and chooses among them by the speeds that [`backlog`] measures. [`call`]
+//! sends one request to one validator and verifies the response, [`round`] certifies one bundle, and a background task
+//! in this file probes validators that failed or may be distant.
 //!
 //! Rules:
 //! * No certificate leaves the pool before its signature, digest, epoch, key and reasons are checked.
@@ -25,6 +25,7 @@
 //!   verdict, all are faulty. Each instance gets a bundle at most once, and only one certificate of a validator counts.
 //!   A late response affects only the instance's health and statistics.
 
+mod backlog;
 mod call;
 mod latency;
 mod roster;
@@ -140,15 +141,19 @@ pub enum PoolFault {
     },
 }
 
-/// How many bundles a pool can validate concurrently, assuming one bundle per validator instance. Each bundle occupies
-/// one instance per required certificate.
+/// The size and load of a pool. Each bundle occupies one instance per required certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolCapacity {
-    /// The number of bundles that all usable validators can check concurrently.
+    /// The number of bundles that all usable validators can check concurrently, at one bundle per instance.
     pub total_bundle_slots: usize,
     /// The number of bundles that the idle validators can check concurrently. A validator is idle if this pool has no
     /// request in flight to it.
     pub idle_bundle_slots: usize,
+    /// The number of this pool's bundles that the usable validators are checking or have queued.
+    pub in_flight_bundle_count: usize,
+    /// The work at which a bundle is full, given the validators' measured speeds, in the unit of
+    /// [`PolicyValidationCost::total_work`].
+    pub bundle_work_max: usize,
 }
 
 /// Whether a pool can obtain the required certificates. A validator that refuses bundles as overloaded counts as
@@ -310,9 +315,7 @@ impl ValidatorPool {
         let result = if self.inner.should_validate_locally(weight, set) {
             Ok(self.certify_locally(bundle, layout, weight, set.epoch).await)
         } else {
-            CertificationRound::new(Arc::clone(&self.inner), bundle, layout, set.clone(), work.uses_policies())
-                .run()
-                .await
+            CertificationRound::new(Arc::clone(&self.inner), bundle, layout, set.clone(), work).run().await
         };
         let mut roster = self.inner.roster();
         match &result {
@@ -339,10 +342,10 @@ impl ValidatorPool {
         if is_small { certify() } else { offload(&*self.inner.compute, certify).await }
     }
 
-    /// Returns how many bundles the usable validators in `set` can check concurrently.
+    /// Returns the size and load of the usable validators in `set`.
     #[must_use]
     pub fn capacity(&self, set: &ValidatorSet) -> PoolCapacity {
-        self.inner.roster().capacity(&self.inner.options, set)
+        self.inner.roster().capacity(set, Instant::now())
     }
 
     /// Whether the certificates that `set` requires can be obtained, according to the latest calls and probes.
@@ -383,7 +386,7 @@ impl ValidatorPool {
     pub fn set_standbys(&self, standbys: Vec<(Party, Address)>) {
         let standbys =
             standbys.into_iter().map(|(validator, address)| ValidatorInstance { validator, address }).collect();
-        self.inner.roster().set_standbys(&self.inner.options, standbys, Instant::now());
+        self.inner.roster().set_standbys(standbys, Instant::now());
     }
 
     /// Updates the active validator set that the pool uses for status reports and health probes. [`Self::certify`] also
@@ -414,7 +417,7 @@ impl ValidatorPool {
     /// Returns the status of every known validator instance, sorted by key, followed by the configured addresses with
     /// no known validator. Standby validators are listed only if they are faulty.
     pub fn status(&self) -> Vec<ValidatorStatus> {
-        self.inner.roster().status(&self.inner.options)
+        self.inner.roster().status()
     }
 
     /// Returns the pool's current counters.

@@ -199,6 +199,9 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::RepairWithoutSource
         | InjectedBug::HeartbeatTimeoutIsInterval
         | InjectedBug::InFlightLimitIgnoresLatency
+        | InjectedBug::InFlightLimitIgnoresDisk
+        | InjectedBug::ValidatorSpeedIgnored
+        | InjectedBug::QueueIgnoresClients
         | InjectedBug::PreferredLeaderReturnsImmediately
         | InjectedBug::ReceiptWaitsForAll
         | InjectedBug::WholeLogBisected

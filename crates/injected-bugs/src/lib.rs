@@ -305,6 +305,12 @@ injected_bugs! {
     HeartbeatTimeoutIsInterval;
     /// A gateway does not raise its limit on in-flight bundles to allow for the latency between sites.
     InFlightLimitIgnoresLatency;
+    /// A gateway does not raise its limit on in-flight bundles to allow for slow log syncs.
+    InFlightLimitIgnoresDisk;
+    /// A gateway sizes and distributes bundles without regard to the validators' measured speeds.
+    ValidatorSpeedIgnored;
+    /// A node queues requests in the order of their arrival, instead of by client.
+    QueueIgnoresClients;
     /// Leadership is transferred back to a preferred node as soon as that node responds, without a waiting period.
     PreferredLeaderReturnsImmediately;
     /// A node does not issue a receipt until every cluster member has signed the head.

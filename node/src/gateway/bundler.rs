@@ -20,13 +20,14 @@ use seams::stages::Stage;
 use seams::traces::{Span, SpanKind};
 use state::{AppliedEntry, EntryResult, LedgerState};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use validator::{PolicyValidationCost, PoolCapacity};
 
 use super::linger::{LINGER_TIME_MAX, LINGER_TIME_MIN, NEXT_SUBMISSION_WAIT};
 use super::window::InFlightWindow;
 use super::{
-    AdmissionRefusal, Gateway, GatewayInner, GatewayOptions, PendingSubmission, forward, traced, unauthorised,
+    AdmissionRefusal, Gateway, GatewayInner, GatewayOptions, PendingSubmission, WINDOW_UPDATE_INTERVAL, forward,
+    traced, unauthorised,
 };
 
 /// The maximum number of smaller bundles into which a full bundle is split for idle validators. Splitting is limited
@@ -64,7 +65,9 @@ pub(super) async fn bundle_submissions(
         if let Some(delay) = crate::state_machine::admission_delay(dependencies.state.overlay_memory_percent()) {
             sleep(delay).await;
         }
-        let (capacity, permit) = in_flight.acquire(options, window, capacity).await;
+        let fills_bundle = |work_max| arrivals.len() + 1 >= first_submission.count_per_bundle(options, work_max);
+        let (capacity, permit) =
+            in_flight.acquire(options, || gateway.in_flight_window(), capacity, fills_bundle).await;
         let transactions_max =
             bundle_transaction_limit(arrivals.len() + 1, capacity.idle_bundle_slots, options.bundle_transactions_max);
         // Stop waiting for more submissions well before the first submission's deadline.
@@ -79,7 +82,7 @@ pub(super) async fn bundle_submissions(
             (LINGER_TIME_MIN, LINGERING_BUNDLE_BYTES_MAX)
         };
         let close_time = latest_close_time.min(linger_until.max(Instant::now() + wait_min));
-        let mut open = OpenBundle::new(first_submission, transactions_max, linger_bytes_max);
+        let mut open = OpenBundle::new(first_submission, transactions_max, capacity.bundle_work_max, linger_bytes_max);
         let follows_another = in_flight.count() > 1;
         overflow = tokio::select! {
             biased;
@@ -135,23 +138,28 @@ impl InFlightBundles {
     }
 
     /// Waits until another bundle may be sent. Returns the validators' capacity at that time, and the bundle's permit.
-    /// Only one task may wait at a time.
+    /// `fills_bundle` tells whether the queued submissions fill a bundle with the given work limit. Only one task may
+    /// wait at a time.
     async fn acquire(
         self: &Arc<Self>,
         options: &GatewayOptions,
-        window: InFlightWindow,
+        window: impl Fn() -> InFlightWindow,
         capacity: impl Fn() -> PoolCapacity,
+        fills_bundle: impl Fn(usize) -> bool,
     ) -> (PoolCapacity, InFlightPermit) {
         loop {
             let capacity = capacity();
-            let max = window.in_flight_bundle_limit(options, capacity.total_bundle_slots);
+            let limit = |is_full| window().in_flight_bundle_limit(options, capacity.total_bundle_slots, is_full);
+            let max = limit(fills_bundle(capacity.bundle_work_max));
             if self.count.load(Ordering::Acquire) < max {
                 let before = self.count.fetch_add(1, Ordering::AcqRel);
                 assert!(before < max, "only one task takes the permits of a lane");
                 return (capacity, InFlightPermit(Arc::clone(self)));
             }
             // No wake-up is lost, because `Notify` stores the notification if a bundle completed after the check above.
-            self.bundle_completed.notified().await;
+            // The timeout notices a bundle that has filled up, or a window that has grown.
+            let recheck_after = if self.count() < limit(true) { LINGER_TIME_MIN } else { WINDOW_UPDATE_INTERVAL };
+            drop(timeout(recheck_after, self.bundle_completed.notified()).await);
         }
     }
 }
@@ -172,16 +180,20 @@ struct OpenBundle {
     builder: BundleBuilder,
     policy_validation_cost: PolicyValidationCost,
     transactions_max: usize,
+    /// The validation work that may still be added, in ordinary transactions. The last submission may exceed it,
+    /// so that bundles of large transactions can grow as the validators prove their speed.
+    remaining_work: usize,
     linger_bytes_max: usize,
     submissions: Vec<PendingSubmission>,
 }
 
 impl OpenBundle {
-    fn new(first: PendingSubmission, transactions_max: usize, linger_bytes_max: usize) -> Self {
+    fn new(first: PendingSubmission, transactions_max: usize, work_max: usize, linger_bytes_max: usize) -> Self {
         let mut open = Self {
             builder: BundleBuilder::new(),
             policy_validation_cost: PolicyValidationCost::NONE,
             transactions_max,
+            remaining_work: work_max,
             linger_bytes_max,
             submissions: Vec::new(),
         };
@@ -217,6 +229,7 @@ impl OpenBundle {
     fn push(&mut self, pending: PendingSubmission) {
         self.builder.push(pending.arrival_stamp, &pending.transactions);
         self.policy_validation_cost = self.policy_validation_cost + pending.policy_validation_cost;
+        self.remaining_work = self.remaining_work.saturating_sub(pending.work());
         self.submissions.push(pending);
     }
 
@@ -227,6 +240,7 @@ impl OpenBundle {
             + (self.policy_validation_cost + pending.policy_validation_cost).equivalent_transaction_bytes()
             <= options.bundle_bytes_max
             && self.builder.transactions() + pending.transactions.len() <= self.transactions_max
+            && self.remaining_work > 0
             && self.builder.fits(&pending.transactions, gateway.0.dependencies.state.limits())
     }
 }
@@ -567,11 +581,15 @@ mod tests {
     /// Measures how many bundles may be in flight, given the number that the validators can process concurrently.
     async fn in_flight_limit(options: &GatewayOptions, validator_concurrency: usize) -> usize {
         let in_flight = Arc::new(InFlightBundles::default());
-        let capacity =
-            || PoolCapacity { total_bundle_slots: validator_concurrency, idle_bundle_slots: validator_concurrency };
+        let capacity = || PoolCapacity {
+            total_bundle_slots: validator_concurrency,
+            idle_bundle_slots: validator_concurrency,
+            in_flight_bundle_count: 0,
+            bundle_work_max: usize::MAX,
+        };
         let mut permits = Vec::new();
         let mut waiting = loop {
-            let mut next = Box::pin(in_flight.acquire(options, InFlightWindow::default(), capacity));
+            let mut next = Box::pin(in_flight.acquire(options, InFlightWindow::default, capacity, |_| true));
             match poll!(&mut next) {
                 Poll::Ready((_, permit)) => permits.push(permit),
                 Poll::Pending => break next,

@@ -1,10 +1,14 @@
 //! Computes the in-flight window, which limits how much work a gateway admits and how many bundles it processes
 //! concurrently.
 //!
-//! Within one region, a few bundles keep the CPUs busy. Across regions, one more bundle must be in flight for every few
-//! milliseconds of network delay, or requests would wait for each other's round trips. The window also grows with the
-//! number of busy validators. Idle validators add nothing, so the window stays small while the nodes are the
-//! bottleneck. The gateway's queue limits still bound the memory.
+//! A few bundles keep a small machine busy. The window grows with three measurements, none of which a longer queue in
+//! the nodes can raise, so it stays small while the nodes are the bottleneck:
+//!
+//! * the network delay between regions, because requests would otherwise wait for each other's round trips;
+//! * the time of a log sync, because all bundles in flight can share one sync;
+//! * the number of bundles that the validators are working on.
+//!
+//! The gateway's queue limits still bound the memory.
 
 use std::time::Duration;
 
@@ -27,15 +31,20 @@ pub(crate) const LOW_LATENCY_QUEUE_CAPACITY: u32 = 128;
 /// The maximum number of extra in-flight bundles that compensate for network delay. The cap leaves permits for the
 /// bundles that are being processed.
 const NETWORK_DELAY_EXTRA_BUNDLES_MAX: u32 = 40;
+/// The maximum number of extra in-flight bundles that compensate for slow log syncs. The cap is low because a light
+/// client's transaction is applied after all bundles that are already in the log.
+const SLOW_DISK_EXTRA_BUNDLES_MAX: usize = 6;
 
-/// The extra capacity that is added to the gateway's base in-flight limits, to account for network delay and for the
-/// number of busy validators. The default adds nothing.
+/// The extra capacity that is added to the gateway's base in-flight limits, to account for network delay, slow log
+/// syncs and busy validators. The default adds nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct InFlightWindow {
     /// The interval between sending partly filled bundles, or `None` within one region. Without this pacing, a burst
     /// would use all permits and then wait for a round trip.
     pub(super) pacing_interval: Option<Duration>,
-    pub(super) extra_bundle_count: usize,
+    extra_bundle_count: usize,
+    /// Further bundles that may be in flight only if they are full, because more small bundles would only add overhead.
+    pub(super) extra_full_bundle_count: usize,
     pub(crate) extra_bulk_capacity: usize,
     pub(crate) extra_low_latency_capacity: usize,
 }
@@ -51,29 +60,47 @@ impl InFlightWindow {
         Self {
             pacing_interval: Some(spacing),
             extra_bundle_count: extra_bundles,
+            extra_full_bundle_count: 0,
             extra_bulk_capacity: pieces - pieces / 8,
             extra_low_latency_capacity: pieces / 8,
         }
     }
 
-    /// Adds capacity for two full bundles per busy validator after the first: one being validated, and one being
+    /// Adds one full bundle for every few milliseconds that a log sync takes.
+    pub(super) fn with_log_sync_time(self, sync_time: Duration, options: &GatewayOptions) -> Self {
+        if is_injected(InjectedBug::InFlightLimitIgnoresDisk) {
+            return self;
+        }
+        let bundles = saturating::to_usize(saturating::micros(sync_time) / saturating::micros(LINGER_TIME_MIN));
+        self.with_full_bundles(bundles.min(SLOW_DISK_EXTRA_BUNDLES_MAX), options)
+    }
+
+    /// Adds two full bundles for each bundle that the validators are working on: one being validated, and one being
     /// sequenced or waiting.
-    pub(super) fn with_busy_validators(self, busy: usize, options: &GatewayOptions) -> Self {
-        let extra_validators = busy.saturating_sub(1);
+    pub(super) fn with_bundles_in_validation(self, bundles: usize, options: &GatewayOptions) -> Self {
+        self.with_full_bundles(2 * bundles, options)
+    }
+
+    fn with_full_bundles(self, bundles: usize, options: &GatewayOptions) -> Self {
         let room =
             spare_queue_capacity(options).saturating_sub(self.extra_bulk_capacity + self.extra_low_latency_capacity);
         Self {
-            extra_bundle_count: self.extra_bundle_count + extra_validators,
-            extra_bulk_capacity: self.extra_bulk_capacity
-                + (2 * extra_validators * options.bundle_transactions_max).min(room),
+            extra_full_bundle_count: self.extra_full_bundle_count + bundles,
+            extra_bulk_capacity: self.extra_bulk_capacity + (bundles * options.bundle_transactions_max).min(room),
             ..self
         }
     }
 
     /// Returns the limit on in-flight bundles per submission queue, given the number of bundles that the validators can
-    /// process concurrently.
-    pub(super) fn in_flight_bundle_limit(&self, options: &GatewayOptions, validator_concurrency: usize) -> usize {
-        (options.bundles_in_flight_base_limit.max(validator_concurrency + 1) + self.extra_bundle_count)
+    /// process concurrently, and whether the next bundle would be full.
+    pub(super) fn in_flight_bundle_limit(
+        &self,
+        options: &GatewayOptions,
+        validator_concurrency: usize,
+        is_full: bool,
+    ) -> usize {
+        let extra_bundles = self.extra_bundle_count + if is_full { self.extra_full_bundle_count } else { 0 };
+        (options.bundles_in_flight_base_limit.max(validator_concurrency + 1) + extra_bundles)
             .min(options.bundles_in_flight_max)
     }
 }
@@ -94,7 +121,7 @@ mod tests {
             let options = GatewayOptions { queued_transactions_max, ..GatewayOptions::default() };
             let window = InFlightWindow::for_network_delay(Duration::from_millis(millis), &options);
             (
-                window.in_flight_bundle_limit(&options, 1),
+                window.in_flight_bundle_limit(&options, 1, false),
                 window.extra_bulk_capacity + window.extra_low_latency_capacity,
             )
         };
@@ -107,13 +134,23 @@ mod tests {
         let options = GatewayOptions::default();
         let limits = |millis, busy| {
             let window = InFlightWindow::for_network_delay(Duration::from_millis(millis), &options)
-                .with_busy_validators(busy, &options);
+                .with_bundles_in_validation(busy, &options);
             (
-                window.in_flight_bundle_limit(&options, 4),
+                window.in_flight_bundle_limit(&options, 4, true),
                 window.extra_bulk_capacity + window.extra_low_latency_capacity,
             )
         };
-        assert_eq!([0, 1, 2, 4].map(|busy| limits(1, busy)), [(5, 0), (5, 0), (6, 512), (8, 1_536)]);
+        assert_eq!([0, 1, 2, 4].map(|busy| limits(1, busy)), [(5, 0), (7, 512), (9, 1_024), (13, 2_048)]);
         assert_eq!([1, 4_000].map(|millis| limits(millis, 256)), [(64, 16_384 - 896); 2]);
+    }
+
+    #[test]
+    fn slow_log_syncs_admit_a_few_more_full_bundles() {
+        let options = GatewayOptions::default();
+        let limits = |millis| {
+            let window = InFlightWindow::default().with_log_sync_time(Duration::from_millis(millis), &options);
+            [false, true].map(|is_full| window.in_flight_bundle_limit(&options, 1, is_full))
+        };
+        assert_eq!([1, 10, 400].map(limits), [[2, 2], [2, 4], [2, 8]]);
     }
 }

@@ -1,5 +1,5 @@
-//! Tracks the validators known to a pool and their health, and selects a validator for each request. The code is
-//! synchronous: time and randomness are arguments.
+//! Tracks the validators known to a pool and their health. The code is synchronous: time and randomness are
+//! arguments.
 //!
 //! ```text
 //!            announced / located
@@ -15,23 +15,25 @@
 //! key is not faulty, and its key is in the bundle's validator set.
 
 mod outdated;
+mod selection;
 mod supply;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use ledger::Party;
 use ledger::certificate::ValidatorSet;
 use seams::Address;
 use seams::saturating;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use super::backlog::Backlog;
 use super::call::CallFault;
 use super::latency::{Latencies, hedge_delay};
-use super::{PoolCapacity, PoolMetrics, PoolOptions, ValidatorState, ValidatorStatus};
+use super::{PoolMetrics, PoolOptions, ValidatorState, ValidatorStatus};
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault};
+use selection::ONLY_STANDBYS;
+pub(super) use selection::{Demand, Reservation, ValidatorExclusions, ValidatorSelection};
 
 /// The maximum number of tracked keys that are outside the validator set. The limit is needed because any peer can
 /// announce arbitrary keys, whereas a real validator set grows by only a few keys at a time.
@@ -92,7 +94,7 @@ struct InstanceState {
     /// policies.
     next_policy_support_probe_at: Option<Instant>,
     busy_until: Instant,
-    bundle_permits: Arc<Semaphore>,
+    backlog: Backlog,
     latencies: Latencies,
     /// The latencies of empty bundles, which measure network delay without validation work.
     round_trip_times: Latencies,
@@ -137,49 +139,8 @@ pub(super) struct ProbeTarget {
     pub(super) validator: Option<Party>,
 }
 
-/// A slot reserved for one bundle at a validator instance. Dropping the reservation frees the slot.
-#[derive(Debug)]
-pub(super) struct Reservation {
-    pub(super) instance: ValidatorInstance,
-    pub(super) permit: OwnedSemaphorePermit,
-}
-
-/// The result of choosing a validator.
-#[derive(Debug)]
-pub(super) enum ValidatorSelection {
-    Reserved(Reservation),
-    /// All usable validators are at capacity. If some are backing off after an overload, the value is the earliest time
-    /// at which to retry.
-    Wait(Option<Instant>),
-    /// No validator is usable.
-    NoneUsable,
-}
-
-/// Validators and instances to exclude from the choice for a bundle.
-#[derive(Debug)]
-pub(super) struct ValidatorExclusions<'a> {
-    /// Instances to which the bundle was already sent.
-    pub(super) called_instances: &'a BTreeSet<ValidatorInstance>,
-    /// The validators to exclude because their certificate has already arrived or is expected.
-    pub(super) validators: BTreeSet<Party>,
-    /// Whether standby validators are excluded from the selection.
-    pub(super) excludes_standbys: bool,
-    /// Whether instances that do not support signing policies are excluded.
-    pub(super) requires_policy_support: bool,
-}
-
-/// The reason for choosing another validator.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SelectionReason {
-    /// The bundle needs another certificate.
-    CertificateNeeded,
-    /// The request is a hedge for a slow validator. Hedged requests use at most half of an instance's capacity, so that
-    /// one slow validator cannot crowd out normal work on the others.
-    Hedge,
-}
-
 impl InstanceState {
-    fn new(options: &PoolOptions, lease: InstanceLease, now: Instant) -> Self {
+    fn new(lease: InstanceLease, now: Instant) -> Self {
         Self {
             lease,
             health: InstanceHealth::Healthy,
@@ -188,7 +149,7 @@ impl InstanceState {
             is_overloaded: false,
             next_policy_support_probe_at: None,
             busy_until: now,
-            bundle_permits: Arc::new(Semaphore::new(options.in_flight_bundles_per_instance_max)),
+            backlog: Backlog::new(now),
             latencies: Latencies::default(),
             round_trip_times: Latencies::default(),
             next_rtt_measurement_at: now,
@@ -220,10 +181,6 @@ impl InstanceState {
         let Some(measured) = self.round_trip_times.shortest() else { return Duration::ZERO };
         let shortest = self.latencies.shortest().map_or(measured, |bundle| bundle.min(measured));
         if shortest > SAME_REGION_RTT_MAX { shortest } else { Duration::ZERO }
-    }
-
-    fn in_flight_bundle_count(&self, options: &PoolOptions) -> usize {
-        options.in_flight_bundles_per_instance_max.saturating_sub(self.bundle_permits.available_permits())
     }
 
     fn put_on_probation(&mut self, options: &PoolOptions, now: Instant, reason: &str, random: u64) {
@@ -261,73 +218,9 @@ impl ValidatorRoster {
         self.epoch
     }
 
-    /// Chooses the least loaded of the nearest validator instances that have capacity, and reserves a slot there. Ties
-    /// are broken at random.
-    pub(super) fn reserve_instance(
-        &self,
-        options: &PoolOptions,
-        set: &ValidatorSet,
-        excluded: &ValidatorExclusions<'_>,
-        purpose: SelectionReason,
-        now: Instant,
-        random: u64,
-    ) -> ValidatorSelection {
-        let candidates: Vec<(&ValidatorInstance, &InstanceState)> = self.usable_instances(set, excluded).collect();
-        if candidates.is_empty() {
-            return ValidatorSelection::NoneUsable;
-        }
-        let load_max = match purpose {
-            SelectionReason::CertificateNeeded => options.in_flight_bundles_per_instance_max,
-            SelectionReason::Hedge => options.in_flight_bundles_per_instance_max.div_ceil(2),
-        };
-        let with_capacity = || {
-            let ready = candidates.iter().filter(|(_, member)| member.busy_until <= now);
-            ready
-                .map(|(instance, member)| (member.in_flight_bundle_count(options), *instance, *member))
-                .filter(|(load, ..)| *load < load_max)
-        };
-        let nearest = with_capacity().map(|(.., member)| member.cross_region_rtt()).min().unwrap_or_default();
-        let near = || with_capacity().filter(|(.., member)| member.cross_region_rtt() <= nearest + SAME_REGION_RTT_MAX);
-        let fewest = near().map(|(load, ..)| load).min();
-        let least_loaded: Vec<_> = near().filter(|(load, ..)| Some(*load) == fewest).collect();
-        let chosen_instance = random_index(random, least_loaded.len()).and_then(|index| least_loaded.get(index));
-        let permit =
-            chosen_instance.and_then(|(_, _, member)| Arc::clone(&member.bundle_permits).try_acquire_owned().ok());
-        match (chosen_instance, permit) {
-            (Some((_, instance, _)), Some(permit)) => {
-                ValidatorSelection::Reserved(Reservation { instance: (*instance).clone(), permit })
-            }
-            _ => ValidatorSelection::Wait(
-                candidates.iter().map(|(_, member)| member.busy_until).filter(|until| *until > now).min(),
-            ),
-        }
-    }
-
-    pub(super) fn capacity(&self, options: &PoolOptions, set: &ValidatorSet) -> PoolCapacity {
-        let exclusions = ValidatorExclusions {
-            called_instances: &BTreeSet::new(),
-            validators: BTreeSet::new(),
-            excludes_standbys: true,
-            requires_policy_support: false,
-        };
-        let loads =
-            || self.usable_instances(set, &exclusions).map(|(_, member)| member.in_flight_bundle_count(options));
-        let required_count = usize::from(set.required.max(1));
-        PoolCapacity {
-            total_bundle_slots: loads().count() / required_count,
-            idle_bundle_slots: loads().filter(|load| *load == 0).count() / required_count,
-        }
-    }
-
     /// Whether there are usable validators, and all are in other regions.
     pub(super) fn are_all_in_other_regions(&self, set: &ValidatorSet) -> bool {
-        let exclusions = ValidatorExclusions {
-            called_instances: &BTreeSet::new(),
-            validators: BTreeSet::new(),
-            excludes_standbys: true,
-            requires_policy_support: false,
-        };
-        self.usable_instances(set, &exclusions)
+        self.usable_instances(set, &ONLY_STANDBYS)
             .map(|(_, member)| member.cross_region_rtt())
             .min()
             .is_some_and(|nearest| nearest > SAME_REGION_RTT_MAX)
@@ -462,7 +355,7 @@ impl ValidatorRoster {
             InstanceLease::Announced { expires_at: now + options.announcement_lease, announced_unix_ms: unix_ms };
         let member = self.instances.entry(instance).or_insert_with_key(|ValidatorInstance { validator, address }| {
             tracing::info!(%validator, %address, "validator joined");
-            InstanceState::new(options, lease, now)
+            InstanceState::new(lease, now)
         });
         match member.lease {
             // Do not renew the lease for an older announcement, which arrived late or was replayed. If a validator's
@@ -602,11 +495,11 @@ impl ValidatorRoster {
         let instance = ValidatorInstance { validator, address: address.clone() };
         self.instances.entry(instance).or_insert_with(|| {
             tracing::info!(%validator, %address, "validator found at a configured address");
-            InstanceState::new(options, InstanceLease::Configured, now)
+            InstanceState::new(InstanceLease::Configured, now)
         });
     }
 
-    pub(super) fn status(&self, options: &PoolOptions) -> Vec<ValidatorStatus> {
+    pub(super) fn status(&self) -> Vec<ValidatorStatus> {
         let reported_instances = self
             .instances
             .iter()
@@ -615,7 +508,7 @@ impl ValidatorRoster {
             address: address.clone(),
             key: Some(*validator),
             state: self.validator_state(validator, member),
-            in_flight_bundle_count: member.in_flight_bundle_count(options),
+            in_flight_bundle_count: member.backlog.bundle_count,
             latency_p95: member.latencies.p95(),
             certified_bundle_count: member.certified_bundle_count,
             failed_call_count: member.failed_call_count,
@@ -666,10 +559,4 @@ fn probation_period(options: &PoolOptions, failures: u32, random: u64) -> Durati
     let quarter = period / 4;
     let jitter = u32::try_from(random % 1_000).expect("below 1,000");
     period - quarter + quarter * jitter / 1_000
-}
-
-/// Returns a random index below `count`, or `None` if `count` is zero.
-fn random_index(random: u64, count: usize) -> Option<usize> {
-    let index = random.checked_rem(u64::try_from(count).ok()?)?;
-    usize::try_from(index).ok()
 }

@@ -15,9 +15,10 @@ use seams::{offload, tasks};
 use tokio::time::{Instant, sleep_until};
 
 use super::call::{self, CallFault, EncodedRequest, VerifiedReply};
-use super::roster::{Reservation, SelectionReason, ValidatorExclusions, ValidatorInstance, ValidatorSelection};
-use super::{CertifiedBundle, PoolFault, PoolInner};
+use super::roster::{Demand, Reservation, ValidatorExclusions, ValidatorInstance, ValidatorSelection};
+use super::{CertifiedBundle, PoolFault, PoolInner, bundle_size_bytes};
 use crate::check::BundleVerdicts;
+use crate::policy_work::PolicyValidationCost;
 
 type InstanceReply = (ValidatorInstance, Result<VerifiedReply, CallFault>);
 
@@ -27,6 +28,8 @@ pub(super) struct CertificationRound {
     layout: Arc<BundleLayout>,
     validator_set: ValidatorSet,
     request: Arc<EncodedRequest>,
+    /// The bundle's work, in ordinary transactions.
+    work: usize,
     required_certificate_count: usize,
     /// The certificates so far: one per validator, all in agreement.
     replies_by_validator: BTreeMap<Party, VerifiedReply>,
@@ -34,6 +37,7 @@ pub(super) struct CertificationRound {
     called_instances: BTreeSet<ValidatorInstance>,
     /// Instances that have not responded yet, each with the time at which its response counts as late.
     hedge_deadlines: BTreeMap<ValidatorInstance, Instant>,
+    last_call_at: Instant,
     calls: FuturesUnordered<BoxFuture<'static, InstanceReply>>,
     /// The verdicts from validating the bundle on this node, if that was needed.
     local_verdicts: Option<BundleVerdicts>,
@@ -48,7 +52,7 @@ enum CertificationAction {
     AwaitResponses,
     /// Wait for responses or free capacity. Capacity may become free at the given time, or whenever the pool reports a
     /// change.
-    AwaitCapacity(Option<Instant>),
+    AwaitCapacity(Instant),
     /// Too few validators are usable.
     TooFewValidators,
 }
@@ -59,9 +63,10 @@ impl CertificationRound {
         bundle: Bytes,
         layout: Arc<BundleLayout>,
         set: ValidatorSet,
-        uses_policies: bool,
+        policy_cost: PolicyValidationCost,
     ) -> Self {
-        let request = Arc::new(EncodedRequest::new(&bundle, &layout, set.epoch, uses_policies));
+        let request = Arc::new(EncodedRequest::new(&bundle, &layout, set.epoch, policy_cost.uses_policies()));
+        let work = policy_cost.total_work(layout.members().len(), bundle_size_bytes(&bundle));
         let required_count = usize::from(set.required.max(1));
         Self {
             pool: inner,
@@ -69,10 +74,12 @@ impl CertificationRound {
             layout,
             validator_set: set,
             request,
+            work,
             required_certificate_count: required_count,
             replies_by_validator: BTreeMap::new(),
             called_instances: BTreeSet::new(),
             hedge_deadlines: BTreeMap::new(),
+            last_call_at: Instant::now(),
             calls: FuturesUnordered::new(),
             local_verdicts: None,
             uses_standbys: false,
@@ -93,7 +100,7 @@ impl CertificationRound {
                     continue;
                 }
                 CertificationAction::AwaitResponses => (None, false),
-                CertificationAction::AwaitCapacity(until) => (until, true),
+                CertificationAction::AwaitCapacity(until) => (Some(until), true),
             };
             let now = Instant::now();
             let late = self.hedge_deadlines.values().copied().filter(|late_at| *late_at > now).min();
@@ -125,10 +132,12 @@ impl CertificationRound {
             let has_enough_calls = certified_or_pending.len() >= self.required_certificate_count;
             // Exclude validators with a pending call, unless this request hedges a slow call. A second instance of the
             // same validator cannot add another certificate.
-            let (purpose, validators) = match has_enough_calls {
-                true => (SelectionReason::Hedge, self.replies_by_validator.keys().copied().collect()),
-                false => (SelectionReason::CertificateNeeded, certified_or_pending),
+            let validators = if has_enough_calls {
+                self.replies_by_validator.keys().copied().collect()
+            } else {
+                certified_or_pending
             };
+            let demand = Demand { work: self.work, hedged_after: has_enough_calls.then(|| now - self.last_call_at) };
             let exclusions = ValidatorExclusions {
                 called_instances: &self.called_instances,
                 validators,
@@ -137,10 +146,10 @@ impl CertificationRound {
             };
             let random = self.pool.random_u64();
             let mut roster = self.pool.roster();
-            match roster.reserve_instance(&self.pool.options, &self.validator_set, &exclusions, purpose, now, random) {
+            match roster.reserve_instance(&self.pool.options, &self.validator_set, &exclusions, demand, now, random) {
                 ValidatorSelection::Reserved(reservation) => {
                     let late_at = now + roster.hedge_delay(&self.pool.options, &exclusions);
-                    if purpose == SelectionReason::Hedge {
+                    if has_enough_calls {
                         roster.metrics.hedged_request_count += 1;
                     }
                     drop(roster);
@@ -167,16 +176,18 @@ impl CertificationRound {
     /// Calls a validator in a separate task, so that the call completes and is recorded even if its result is no longer
     /// needed.
     fn spawn_call(&mut self, reservation: Reservation, late_at: Instant) {
-        let Reservation { instance, permit } = reservation;
+        let instance = reservation.instance.clone();
+        self.last_call_at = Instant::now();
         self.called_instances.insert(instance.clone());
         self.hedge_deadlines.insert(instance.clone(), late_at);
-        let target = instance.clone();
         let (inner, request) = (Arc::clone(&self.pool), Arc::clone(&self.request));
         let task = tasks::spawn(Parent::current().carry(async move {
             let started_at = Instant::now();
+            let target = &reservation.instance;
             let result = call::send(&inner, &target.address, &request, Some(target.validator)).await;
-            drop(permit);
-            inner.record_call(&target, started_at.elapsed(), &result);
+            let latency = started_at.elapsed();
+            inner.roster().release(&reservation, result.is_ok().then_some(latency), Instant::now());
+            inner.record_call(target, latency, &result);
             result
         }));
         let flatten_join = |joined: Result<_, tokio::task::JoinError>| {

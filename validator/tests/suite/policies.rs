@@ -2,6 +2,7 @@
 //! to validators that support them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +13,8 @@ use ledger::policy::{
 };
 use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{Body, Hash, Limits, LogTime, Party, Sequence, Signature};
-use validator::{PolicyValidationCost, PoolFault, PoolOptions, ValidatorPool, ValidatorState};
+use seams::Compute;
+use validator::{PolicyValidationCost, PoolFault, PoolOptions, ValidatorPool, ValidatorState, validate_bundle};
 
 use crate::support::{
     TestTransactionKind, address, announce, body, identity, network, options, party, pool, pool_with, submission,
@@ -120,4 +122,40 @@ async fn an_outdated_validator_gets_only_ordinary_bundles_until_it_is_upgraded()
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(pool.addresses_without_policy_support(&one_required).is_empty());
     assert_eq!(certify_and_list_signers(&pool, &both_required, policy_transaction(1)).await.unwrap().len(), 2);
+}
+
+/// Records the number of iterations of each parallel loop.
+#[derive(Debug, Default)]
+struct SliceCounter(AtomicUsize);
+
+impl Compute for SliceCounter {
+    fn execute(&self, job: Box<dyn FnOnce() + Send>) {
+        job();
+    }
+
+    fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
+        self.0.store(count, Ordering::Relaxed);
+        (0..count).for_each(job);
+    }
+}
+
+#[test]
+fn a_bundle_is_sliced_by_its_work_and_not_by_its_number_of_transactions() {
+    let rows = [
+        ("ordinary", ordinary_transaction(), 255, 1),
+        ("ordinary", ordinary_transaction(), 256, 2),
+        ("ordinary", ordinary_transaction(), 2_048, 16),
+        ("P-256", policy_transaction(4), 4, 1),
+        ("P-256", policy_transaction(4), 160, 12),
+        ("large", vec![0xff; 70_000], 14, 14),
+    ];
+    for (kind, transaction, count, slices) in rows {
+        let mut builder = BundleBuilder::new();
+        (0..count).for_each(|_| builder.push(Sequence::default(), &[&transaction]));
+        let bundle = builder.finish();
+        let layout = BundleLayout::read(&bundle, &Limits::V1).unwrap();
+        let counter = SliceCounter::default();
+        assert_eq!(validate_bundle(&bundle, &layout, &identity(), &Limits::V1, &counter).verdicts().len(), count);
+        assert_eq!(counter.0.into_inner(), slices, "{count} {kind} transactions");
+    }
 }

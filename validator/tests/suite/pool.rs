@@ -12,8 +12,8 @@ use seams::{Compute, Inline, Method, Service, TaskGroup};
 use tokio::time::{Instant, sleep};
 use validator::message::{ValidateReply, ValidateRequest};
 use validator::{
-    CertifiedBundle, PolicyValidationCost, PoolCapacity, PoolFault, PoolOptions, ServiceOptions, ValidatorPool,
-    ValidatorService, ValidatorState,
+    CertifiedBundle, PolicyValidationCost, PoolFault, PoolOptions, ServiceOptions, ValidatorPool, ValidatorService,
+    ValidatorState,
 };
 
 use crate::support::{
@@ -98,17 +98,20 @@ async fn bundles_are_spread_over_the_validators() {
 async fn capacity_is_divided_by_the_required_certificates() {
     let network = network(&[1, 2, 3, 4]);
     let pool = pool(&network, &[1, 2, 3, 4]);
-    let capacity = |required: u16, keys: &[u8]| pool.capacity(&validator_set(1, required, keys));
-    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { total_bundle_slots: 4, idle_bundle_slots: 4 });
-    assert_eq!(capacity(2, &[1, 2, 3]), PoolCapacity { total_bundle_slots: 1, idle_bundle_slots: 1 });
-    assert_eq!(capacity(1, &[9]), PoolCapacity { total_bundle_slots: 0, idle_bundle_slots: 0 });
+    let capacity = |required: u16, keys: &[u8]| {
+        let capacity = pool.capacity(&validator_set(1, required, keys));
+        (capacity.total_bundle_slots, capacity.idle_bundle_slots)
+    };
+    assert_eq!(capacity(1, &[1, 2, 3, 4]), (4, 4));
+    assert_eq!(capacity(2, &[1, 2, 3]), (1, 1));
+    assert_eq!(capacity(1, &[9]), (0, 0));
     let all = validator_set(1, 1, &[1, 2, 3, 4]);
     let busy = async {
         sleep(Duration::from_millis(5)).await;
-        assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { total_bundle_slots: 4, idle_bundle_slots: 1 });
+        assert_eq!(capacity(1, &[1, 2, 3, 4]), (4, 1));
     };
     futures::join!(join_all((0..3).map(|_| certify(&pool, &all))), busy);
-    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { total_bundle_slots: 4, idle_bundle_slots: 4 });
+    assert_eq!(capacity(1, &[1, 2, 3, 4]), (4, 4));
 }
 
 #[tokio::test(start_paused = true)]
@@ -669,4 +672,23 @@ async fn small_bundles_bypass_a_distant_validator_but_its_failure_is_still_detec
     network.remove(&address(2));
     sleep(Duration::from_secs(2)).await;
     assert!(is_on_probation(&pool, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn bundles_grow_until_they_suit_the_validators_speed() {
+    for (micros_per_transaction, expected) in [(100, 900..=1_500), (5_000, 16..=40)] {
+        let simulated_delay_per_transaction = Duration::from_micros(micros_per_transaction);
+        let options = ServiceOptions { simulated_delay_per_transaction, ..ServiceOptions::default() };
+        let service = ValidatorService::new(options, identity(), ledger::Limits::V1, key(1), Arc::new(Inline));
+        let network = Arc::new(MemoryNetwork::default());
+        network.register(&address(1), Arc::new(service));
+        let pool = pool(&network, &[1]);
+        let set = validator_set(1, 1, &[1]);
+        for _ in 0..4 {
+            let (bundle, layout) = bundle(&vec![vec![TestTransactionKind::Valid]; pool.capacity(&set).bundle_work_max]);
+            pool.certify(bundle, layout, PolicyValidationCost::NONE, &set).await.unwrap();
+        }
+        let work_max = pool.capacity(&set).bundle_work_max;
+        assert!(expected.contains(&work_max), "{work_max} at {micros_per_transaction} µs per transaction");
+    }
 }

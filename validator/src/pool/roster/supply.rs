@@ -12,7 +12,7 @@ use super::{
     InstanceHealth, InstanceLease, InstanceState, RTT_MEASUREMENT_INTERVAL, ValidatorExclusions, ValidatorInstance,
     ValidatorRoster,
 };
-use crate::pool::{CertificateAvailability, PoolOptions};
+use crate::pool::CertificateAvailability;
 
 /// The longest wait for the next probe of a failed validator while no bundle can be certified.
 const OUTAGE_PROBE_DELAY_MAX: Duration = Duration::from_millis(500);
@@ -24,20 +24,13 @@ const STANDBY_PROBE_DELAY_MAX: Duration = Duration::from_secs(5);
 impl ValidatorRoster {
     /// Replaces the list of standby validators. An instance that is also configured or announced remains a regular
     /// validator.
-    pub(in crate::pool) fn set_standbys(
-        &mut self,
-        options: &PoolOptions,
-        standbys: BTreeSet<ValidatorInstance>,
-        now: Instant,
-    ) {
+    pub(in crate::pool) fn set_standbys(&mut self, standbys: BTreeSet<ValidatorInstance>, now: Instant) {
         self.instances.retain(|instance, member| !member.is_standby() || standbys.contains(instance));
         for instance in standbys {
             if self.validator_keys.contains(&instance.validator)
                 && !self.configured_addresses.contains_key(&instance.address)
             {
-                self.instances
-                    .entry(instance)
-                    .or_insert_with(|| InstanceState::new(options, InstanceLease::Standby, now));
+                self.instances.entry(instance).or_insert_with(|| InstanceState::new(InstanceLease::Standby, now));
             }
         }
     }
