@@ -25,5 +25,19 @@ fn main() -> Result<(), Box<dyn Error>> {
         .btree_map(".")
         .boxed(".seriatim.v1.Outcome.reason")
         .compile_fds(descriptors)?;
+    let generated = directory.join("seriatim.v1.rs");
+    std::fs::write(&generated, with_request_codec(&std::fs::read_to_string(&generated)?))?;
     Ok(())
+}
+
+/// Wraps the codec of every server except `Internal`, whose messages are decoded without copying. The generator's own
+/// option would also change the clients.
+fn with_request_codec(code: &str) -> String {
+    const SERVER: &str = "tonic::server::Grpc::new(codec)";
+    assert!(code.contains(SERVER), "the generated servers have changed");
+    let wrap = |module: &str| match module.starts_with("internal_server") {
+        true => module.to_owned(),
+        false => module.replace(SERVER, "tonic::server::Grpc::new(crate::request_codec::RequestCodec(codec))"),
+    };
+    code.split("pub mod ").map(wrap).collect::<Vec<_>>().join("pub mod ")
 }

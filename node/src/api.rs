@@ -36,6 +36,7 @@ mod coverage;
 mod rates;
 mod streams;
 mod fair_queue;
+mod fair_semaphore;
 mod visible;
 
 use std::fmt;
@@ -49,7 +50,7 @@ use proto::wire::admin_client::AdminClient;
 use proto::{Problem, ProblemKind, wire};
 use rest::IdempotencyCache;
 use seams::sync::Mutex;
-use seams::{Address, TaskGroup};
+use seams::{Address, TaskGroup, offload};
 use sequencer::NodeId;
 use service::health::ProcessHealth;
 use tokio::sync::{Semaphore, watch};
@@ -65,6 +66,7 @@ use crate::message_limits::MessageLimits;
 use crate::network::{Channels, TrafficClass};
 use crate::replica::Replica;
 use fair_queue::FairQueue;
+use fair_semaphore::FairSemaphore;
 use lag::LagDetector;
 use progress::Outage;
 use rates::ClientRateLimiter;
@@ -78,6 +80,9 @@ pub use reader::ReaderIdentity;
 /// How long a read may wait to reach its requested consistency level. The timeout is long enough to outlast a leader
 /// election.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The number of blocking jobs per core that clients' requests may run at once. Some of them wait for the disk.
+const CLIENT_JOBS_PER_CORE: usize = 4;
 
 /// The gRPC metadata key of the header that identifies the sending and receiving nodes in an admin request between
 /// members.
@@ -150,6 +155,7 @@ struct ApiInner {
     idempotency_keys: IdempotencyCache,
     rate_limiter: ClientRateLimiter,
     fair_queue: FairQueue,
+    client_job_permits: FairSemaphore,
     /// Limits the node to one backup at a time, because each backup retains a snapshot on disk.
     backup_permits: Arc<Semaphore>,
     backup_reports: diagnostics::BackupReports,
@@ -188,6 +194,7 @@ impl Api {
             idempotency_keys: IdempotencyCache::default(),
             rate_limiter: ClientRateLimiter::new(gateway.client_rate),
             fair_queue: FairQueue::new(gateway),
+            client_job_permits: FairSemaphore::new(CLIENT_JOBS_PER_CORE * service::resources::available_cores().get()),
             backup_permits: Arc::new(Semaphore::new(1)),
             backup_reports: diagnostics::BackupReports::default(),
             prover_reports: diagnostics::ProverReports::default(),
@@ -248,6 +255,26 @@ impl Api {
     /// Spawns a task in the node's task group, so that it stops with the node regardless of which server spawned it.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         drop(self.0.tasks.spawn(task));
+    }
+
+    /// Runs a blocking job for a client, such as a read. Jobs are queued by client, so that one client's backlog does
+    /// not delay the others.
+    ///
+    /// # Errors
+    /// Fails while the replica is starting.
+    pub(crate) async fn run_client_job<T: Send + 'static>(
+        &self,
+        client: Option<&RateLimitKey>,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Problem> {
+        let compute = self.replica()?.compute();
+        let permit = self.0.client_job_permits.acquire(client, 1).await;
+        // Move the permit into the job, which runs to completion even if the client disconnects.
+        let job = move || {
+            let _permit = permit;
+            job()
+        };
+        Ok(offload(compute, job).await)
     }
 
     /// Returns the limits on the memory that partially received client messages may use.

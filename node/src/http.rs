@@ -3,6 +3,7 @@
 //!
 //! Every error is returned as `application/problem+json` (RFC 9457), with the number that `seriatim explain` describes.
 
+mod body;
 mod document;
 mod governance;
 mod health;

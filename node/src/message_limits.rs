@@ -61,6 +61,20 @@ impl MessageLimits {
         self.buffered_bytes.load(Ordering::Acquire)
     }
 
+    /// Counts a complete message towards the memory limit while it waits to be parsed.
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<MemoryReservation, Problem> {
+        self.charge(bytes).map(|()| MemoryReservation { limits: self.clone(), bytes })
+    }
+
+    fn charge(&self, bytes: usize) -> Result<(), Problem> {
+        if self.buffered_bytes.fetch_add(bytes, Ordering::AcqRel) + bytes > INCOMPLETE_MESSAGES_BYTES_MAX {
+            self.release(bytes);
+            let message = "too many large requests are being received at once".to_owned();
+            return Err(Problem { message, ..Problem::overloaded(RETRY_AFTER) });
+        }
+        Ok(())
+    }
+
     fn release(&self, bytes: usize) {
         let held_bytes = self.buffered_bytes.fetch_sub(bytes, Ordering::AcqRel);
         assert!(held_bytes >= bytes, "a message releases only the bytes that it was charged");
@@ -68,6 +82,19 @@ impl MessageLimits {
 
     fn meter<B>(&self, body: B, framing: Option<FramingState>) -> MeteredBody<B> {
         MeteredBody { body, framing, incomplete_bytes: 0, charged_bytes: 0, deadline: None, limits: self.clone() }
+    }
+}
+
+/// Bytes that count towards the memory limit until this value is dropped.
+#[derive(Debug)]
+pub(crate) struct MemoryReservation {
+    limits: MessageLimits,
+    bytes: usize,
+}
+
+impl Drop for MemoryReservation {
+    fn drop(&mut self) {
+        self.limits.release(self.bytes);
     }
 }
 
@@ -140,14 +167,7 @@ impl<B> MeteredBody<B> {
             self.charged_bytes = charge;
             return Ok(());
         }
-        let extra_bytes = charge - self.charged_bytes;
-        if self.limits.buffered_bytes.fetch_add(extra_bytes, Ordering::AcqRel) + extra_bytes
-            > INCOMPLETE_MESSAGES_BYTES_MAX
-        {
-            self.limits.release(extra_bytes);
-            let message = "too many large requests are being received at once".to_owned();
-            return Err(Problem { message, ..Problem::overloaded(RETRY_AFTER) }.into());
-        }
+        self.limits.charge(charge - self.charged_bytes)?;
         self.charged_bytes = charge;
         Ok(())
     }

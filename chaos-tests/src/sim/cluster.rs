@@ -90,6 +90,9 @@ pub struct ClusterOptions {
     pub first_election_grace: Duration,
     /// Maximum number of bundles in flight per gateway. The lower it is, the more transactions share a bundle.
     pub bundles_in_flight_max: usize,
+    /// If set, gateways have the production limits, and each validator checks this many transactions per second.
+    /// Otherwise bundles are small, and validation takes no time.
+    pub validator_speeds: Option<Vec<u32>>,
     /// The provers in the configuration.
     pub provers: Vec<ProverKey>,
     /// The history retention period, in milliseconds. `None` disables pruning.

@@ -459,6 +459,7 @@ pub(super) fn draw_cluster_options(world: &Simulation, options: &SimulationOptio
         rtt_max: None,
         preferred_leaders: Vec::new(),
         bundles_in_flight_max: if world.chance(500) { 1 } else { 4 },
+        validator_speeds: None,
         provers,
         byzantine_validator,
         certificates_required: if byzantine_validator.is_some() { 2 } else { 1 },

@@ -4,6 +4,7 @@
 //! Each scenario returns an error message if it fails. In a build with injected bugs, each safeguard is disabled
 //! separately, and its scenario must then fail.
 
+mod capacity;
 mod checkpoints;
 mod exclusion;
 mod leadership;

@@ -38,6 +38,7 @@ impl ClusterFixture {
             preferred_leaders: Vec::new(),
             first_election_grace: Duration::ZERO,
             bundles_in_flight_max: 4,
+            validator_speeds: None,
             provers: Vec::new(),
             keep_history_ms: None,
             protocol: Protocol::NEWEST,

@@ -14,6 +14,7 @@ pub mod problem;
 pub mod convert;
 pub mod addressee;
 pub mod privacy;
+mod request_codec;
 
 pub use convert::ConversionFault;
 pub use problem::{Problem, ProblemKind};

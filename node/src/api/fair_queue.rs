@@ -1,10 +1,10 @@
 //! Fair queuing, which decides the order in which clients may pass submissions to a busy gateway.
 //!
-//! While the gateway's main (bulk) queue is busy, a few clients that send little and wait for each response can bypass
-//! it through a second, low-latency queue.
+//! Capacity is shared by client, across all of a client's connections ([`FairSemaphore`]). While the gateway's main
+//! (bulk) queue is busy, clients that send little and wait for each response can bypass it through a second,
+//! low-latency queue, of which one client may use at most half.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,11 +12,11 @@ use proto::{Problem, wire};
 use seams::meters::Counter;
 use seams::saturating;
 use seams::stages::Stage;
-use seams::sync::Mutex;
 use seams::traces::Arrival;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
+use super::RateLimitKey;
+use super::fair_semaphore::{FairPermits, FairSemaphore};
 use crate::gateway::window::{
     BULK_QUEUE_CAPACITY, BYTES_PER_ADMISSION_PERMIT, InFlightWindow, LOW_LATENCY_QUEUE_CAPACITY,
 };
@@ -43,27 +43,17 @@ const SUBMISSION_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 /// The retry delay sent to clients that were not admitted in time.
 const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// An admission queue that shares the gateway's capacity fairly among clients, by granting permits in FIFO order.
+/// An admission queue that shares the gateway's capacity fairly among clients.
 #[derive(Debug)]
 pub(super) struct FairQueue {
-    bulk_queue_permits: Arc<Semaphore>,
-    /// The gateway's bulk queue counts as busy when at most this number of permits is free. Only then may small
-    /// requests bypass it, because using a second queue under light load would double the number of bundles.
-    busy_threshold_free_permits: usize,
-    low_latency_queue_permits: Arc<Semaphore>,
-    /// The permits that [`Self::adjust_extra_permits`] has added to the base capacity of the gateway's two queues:
-    /// first the bulk queue, then the low-latency queue.
-    extra_permits_by_lane: Mutex<[usize; 2]>,
+    bulk_queue_permits: FairSemaphore,
+    bulk_queue_base_capacity: usize,
+    low_latency_queue_permits: FairSemaphore,
     /// Bounds the total size of the unary (non-streaming) requests that are waiting for admission. The capacity equals
     /// the gateway's limit on queued transactions.
-    unary_backlog_permits: Semaphore,
-    unary_backlog_capacity: usize,
+    unary_backlog_permits: FairSemaphore,
     /// Counts the submissions refused because no permits were available.
     refused_submissions: Counter,
-}
-
-fn new_semaphore(permit_count: u32) -> Semaphore {
-    Semaphore::new(saturating::to_usize(permit_count).min(Semaphore::MAX_PERMITS))
 }
 
 /// Whether a client that requests admission to the gateway already has submissions in flight.
@@ -90,16 +80,16 @@ pub(super) struct SubmitRequestPart {
 /// Permits that admit submissions to the gateway. They are released when dropped.
 #[derive(Debug)]
 pub(super) struct AdmissionPermits {
-    permit: OwnedSemaphorePermit,
+    permits: FairPermits,
     lane: Lane,
 }
 
 impl AdmissionPermits {
     /// Splits off the permits for one submission, so that they can be released separately. If fewer permits remain than
     /// the submission needs, it gets all that remain.
-    pub(super) fn split_for_submission(&mut self, submission: &wire::Submission) -> Option<Self> {
+    pub(super) fn split_for_submission(&mut self, submission: &wire::Submission) -> Self {
         let pieces = saturating::to_usize(permits_for_submission(submission));
-        Some(Self { permit: self.permit.split(pieces.min(self.permit.num_permits()))?, lane: self.lane })
+        Self { permits: self.permits.split(pieces), lane: self.lane }
     }
 
     /// Returns the gateway queue (main or low-latency) to which these permits grant access.
@@ -112,40 +102,27 @@ impl FairQueue {
     /// Creates a queue with just enough permits to keep the gateway busy.
     pub(super) fn new(gateway: &GatewayOptions) -> Self {
         // Disable the limit if the gateway injects delays for a benchmark, because delayed transactions cause no work.
-        let bulk = new_semaphore(if gateway.artificial_delays.is_some() { u32::MAX } else { BULK_QUEUE_CAPACITY });
-        let light = new_semaphore(LOW_LATENCY_QUEUE_CAPACITY);
-        let waiting_max = gateway.queued_transactions_max.min(Semaphore::MAX_PERMITS);
+        let bulk_capacity = if gateway.artificial_delays.is_some() { u32::MAX } else { BULK_QUEUE_CAPACITY };
+        let bulk_queue_base_capacity = saturating::to_usize(bulk_capacity);
         Self {
-            busy_threshold_free_permits: bulk.available_permits().saturating_sub(light.available_permits()),
-            bulk_queue_permits: Arc::new(bulk),
-            low_latency_queue_permits: Arc::new(light),
-            extra_permits_by_lane: Mutex::default(),
-            unary_backlog_permits: Semaphore::new(waiting_max),
-            unary_backlog_capacity: waiting_max,
+            bulk_queue_permits: FairSemaphore::new(bulk_queue_base_capacity),
+            bulk_queue_base_capacity,
+            low_latency_queue_permits: FairSemaphore::new(saturating::to_usize(LOW_LATENCY_QUEUE_CAPACITY)),
+            unary_backlog_permits: FairSemaphore::new(gateway.queued_transactions_max),
             refused_submissions: Counter::default(),
         }
     }
 
-    /// Adds or removes permits to match the gateway's extra in-flight capacity in `window`. Excess permits that are
-    /// still in use are removed by a later call.
+    /// Resizes both queues to match the gateway's extra in-flight capacity in `window`.
     pub(super) fn adjust_extra_permits(&self, window: InFlightWindow) {
-        let mut extra_permits = self.extra_permits_by_lane.lock();
-        let lanes = [
-            (&self.bulk_queue_permits, window.extra_bulk_capacity),
-            (&self.low_latency_queue_permits, window.extra_low_latency_capacity),
-        ];
-        for (extra_permits, (lane, target)) in extra_permits.iter_mut().zip(lanes) {
-            if target > *extra_permits {
-                lane.add_permits(target - std::mem::replace(extra_permits, target));
-            } else {
-                *extra_permits -= lane.forget_permits(*extra_permits - target);
-            }
-        }
+        self.bulk_queue_permits.set_capacity(self.bulk_queue_base_capacity + window.extra_bulk_capacity);
+        self.low_latency_queue_permits
+            .set_capacity(saturating::to_usize(LOW_LATENCY_QUEUE_CAPACITY) + window.extra_low_latency_capacity);
     }
 
     /// Returns the total size of the unary requests that are waiting for permits, in units of one transaction or 4 KiB.
     pub(super) fn unary_backlog_permit_count(&self) -> u64 {
-        saturating::to_u64(self.unary_backlog_capacity.saturating_sub(self.unary_backlog_permits.available_permits()))
+        saturating::to_u64(self.unary_backlog_permits.held())
     }
 
     /// Returns the counter of submissions refused because no permits were available.
@@ -159,6 +136,7 @@ impl FairQueue {
     /// Fails if the permits are not granted by the request's deadline.
     pub(super) fn acquire(
         &self,
+        client: Option<&RateLimitKey>,
         slot: &SubmitRequestPart,
         kind: ClientActivity,
     ) -> impl Future<Output = Result<AdmissionPermits, Problem>> + Send + use<> {
@@ -168,22 +146,27 @@ impl FairQueue {
             "a slot needs at least one permit and at most all permits"
         );
         let is_light = kind == ClientActivity::Idle && pieces <= LOW_LATENCY_REQUEST_PERMITS_MAX;
-        let light = is_light.then(|| Arc::clone(&self.low_latency_queue_permits));
-        let (bulk, busy_at) = (Arc::clone(&self.bulk_queue_permits), self.busy_threshold_free_permits);
+        let light = is_light.then(|| self.low_latency_queue_permits.clone());
+        let bulk = self.bulk_queue_permits.clone();
+        let client = client.cloned();
+        let pieces = saturating::to_usize(pieces);
         async move {
             // Choose between the main and low-latency queues only when the future is polled, because the caller may
-            // first wait for its rate limit.
-            let light = light.filter(|_| bulk.available_permits() <= busy_at);
-            if let Some(permit) = light.and_then(|light| light.try_acquire_many_owned(pieces).ok()) {
-                return Ok(AdmissionPermits { permit, lane: Lane::LowLatency });
+            // first wait for its rate limit. Using the second queue under light load would double the number of bundles.
+            if let Some(light) = light {
+                let capacity = light.capacity();
+                let is_allowed = |by_client, total| by_client <= capacity / 2 && total <= capacity;
+                if bulk.held() >= saturating::to_usize(LOW_LATENCY_QUEUE_CAPACITY)
+                    && let Some(permits) = light.try_acquire_if(client.as_ref(), pieces, is_allowed)
+                {
+                    return Ok(AdmissionPermits { permits, lane: Lane::LowLatency });
+                }
             }
             let began = Instant::now();
-            let acquire_result = timeout_at(deadline, bulk.acquire_many_owned(pieces)).await;
+            let acquire_result = timeout_at(deadline, bulk.acquire(client.as_ref(), pieces)).await;
             Stage::Admission.add_wait(began.elapsed());
-            match acquire_result {
-                Ok(Ok(permit)) => Ok(AdmissionPermits { permit, lane: Lane::Bulk }),
-                Ok(Err(_)) | Err(_) => Err(Problem::overloaded(OVERLOAD_RETRY_DELAY)),
-            }
+            let permits = acquire_result.map_err(|_elapsed| Problem::overloaded(OVERLOAD_RETRY_DELAY))?;
+            Ok(AdmissionPermits { permits, lane: Lane::Bulk })
         }
     }
 
@@ -194,16 +177,21 @@ impl FairQueue {
     /// Fails if too many requests are already waiting, or if the permits are not granted by the deadline.
     pub(super) async fn acquire_for_unary_request(
         &self,
+        client: Option<&RateLimitKey>,
         part: &SubmitRequestPart,
     ) -> Result<AdmissionPermits, Problem> {
         // Request no more permits than the queue has, so that a large atomic group can still enter a small queue. The
         // gateway enforces the exact transaction limit.
-        let permit_count = part.permits_needed().min(saturating::to_u32(self.unary_backlog_capacity));
+        let capacity = self.unary_backlog_permits.capacity();
+        let count = saturating::to_usize(part.permits_needed()).min(capacity);
+        // A client's only waiting request may exceed the bound, so that a flood does not get other clients refused.
+        let is_allowed =
+            |by_client, total| total <= capacity || (by_client == count && total <= capacity.saturating_mul(2));
         let _waiting = self
             .unary_backlog_permits
-            .try_acquire_many(permit_count)
-            .map_err(|_full| Problem::overloaded(OVERLOAD_RETRY_DELAY))?;
-        self.acquire(part, ClientActivity::Idle).await
+            .try_acquire_if(client, count, is_allowed)
+            .ok_or_else(|| Problem::overloaded(OVERLOAD_RETRY_DELAY))?;
+        self.acquire(client, part, ClientActivity::Idle).await
     }
 }
 
@@ -290,27 +278,29 @@ mod tests {
             (FairQueue::new(&GatewayOptions::default()), request_part(4 << 20), InFlightWindow::default());
         wide.extra_bulk_capacity = 1_000;
         queue.adjust_extra_permits(wide);
-        let held = [(); 2].map(|()| queue.acquire(&full_slot, ClientActivity::Busy).now_or_never().unwrap().unwrap());
+        let held =
+            [(); 2].map(|()| queue.acquire(None, &full_slot, ClientActivity::Busy).now_or_never().unwrap().unwrap());
         queue.adjust_extra_permits(InFlightWindow::default());
-        assert_eq!(queue.bulk_queue_permits.available_permits(), 0);
-        drop(held);
-        queue.adjust_extra_permits(InFlightWindow::default());
-        assert_eq!(queue.bulk_queue_permits.available_permits(), 768);
+        let [first, second] = held;
+        drop(first);
+        assert!(queue.acquire(None, &request_part(10), ClientActivity::Busy).now_or_never().is_none());
+        drop(second);
+        assert_eq!((queue.bulk_queue_permits.held(), queue.bulk_queue_permits.capacity()), (0, 768));
     }
 
     #[tokio::test(start_paused = true)]
     async fn permits_are_granted_in_order_until_the_deadline() {
         let queue = FairQueue::new(&GatewayOptions::default());
         let (full_slot, small) = (request_part(100 * 1024 * 1024), request_part(10));
-        let mut held = queue.acquire(&full_slot, ClientActivity::Busy).await.unwrap();
-        let mut first = queue.acquire(&small, ClientActivity::Busy).boxed();
+        let mut held = queue.acquire(None, &full_slot, ClientActivity::Busy).await.unwrap();
+        let mut first = queue.acquire(None, &small, ClientActivity::Busy).boxed();
         assert!((&mut first).now_or_never().is_none());
-        let late = queue.acquire(&full_slot, ClientActivity::Busy).boxed();
-        drop(held.split_for_submission(&small.submissions[0]).unwrap());
+        let late = queue.acquire(None, &full_slot, ClientActivity::Busy).boxed();
+        drop(held.split_for_submission(&small.submissions[0]));
         drop(first.await.unwrap());
         assert_eq!(late.await.unwrap_err().kind, proto::ProblemKind::Overloaded);
         drop(held);
-        queue.acquire(&full_slot, ClientActivity::Busy).await.unwrap();
+        queue.acquire(None, &full_slot, ClientActivity::Busy).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
@@ -321,46 +311,49 @@ mod tests {
         let heavy = split_request(wire::SubmitRequest { submissions, timeout_ms: 1_000 }, &Arrival::default())
             .pop_front()
             .unwrap();
-        let mut permits = queue.acquire(&heavy, ClientActivity::Busy).await.unwrap();
+        let mut permits = queue.acquire(None, &heavy, ClientActivity::Busy).await.unwrap();
         let mut parts: Vec<AdmissionPermits> =
-            heavy.submissions.iter().map(|part| permits.split_for_submission(part).unwrap()).collect();
+            heavy.submissions.iter().map(|part| permits.split_for_submission(part)).collect();
         drop(permits);
-        assert!(queue.acquire(&request_part(10), ClientActivity::Busy).now_or_never().is_none());
+        assert!(queue.acquire(None, &request_part(10), ClientActivity::Busy).now_or_never().is_none());
         let last = parts.pop().unwrap();
         drop(parts);
         assert!(
             queue
-                .acquire(&request_part(700 * BYTES_PER_ADMISSION_PERMIT), ClientActivity::Busy)
+                .acquire(None, &request_part(700 * BYTES_PER_ADMISSION_PERMIT), ClientActivity::Busy)
                 .now_or_never()
                 .is_none()
         );
         drop(last);
-        queue.acquire(&heavy, ClientActivity::Busy).now_or_never().unwrap().unwrap();
+        queue.acquire(None, &heavy, ClientActivity::Busy).now_or_never().unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn small_requests_bypass_the_main_queue_until_the_low_latency_queue_is_full() {
         let queue = FairQueue::new(&GatewayOptions::default());
         let (full_slot, small) = (request_part(100 * 1024 * 1024), request_part(10));
-        let held = queue.acquire(&full_slot, ClientActivity::Idle).await.unwrap();
+        let held = queue.acquire(None, &full_slot, ClientActivity::Idle).await.unwrap();
         assert_eq!(held.lane(), Lane::Bulk);
         let mut light = Vec::new();
-        for _ in 0..LOW_LATENCY_QUEUE_CAPACITY {
-            light.push(queue.acquire(&small, ClientActivity::Idle).now_or_never().unwrap().unwrap());
+        for client in ["first", "second"].map(|name| RateLimitKey::Certificate(name.into())) {
+            let acquire = || queue.acquire(Some(&client), &small, ClientActivity::Idle).now_or_never();
+            light.extend(std::iter::from_fn(acquire).map(Result::unwrap));
+            assert_eq!(light.len() % 64, 0, "one client gets half of the queue");
         }
+        assert_eq!(light.len(), 128);
         assert!(light.iter().all(|permits| permits.lane() == Lane::LowLatency));
-        assert!(queue.acquire(&small, ClientActivity::Idle).now_or_never().is_none());
+        assert!(queue.acquire(None, &small, ClientActivity::Idle).now_or_never().is_none());
         light.pop();
-        assert!(queue.acquire(&small, ClientActivity::Busy).now_or_never().is_none());
-        assert!(queue.acquire(&request_part(100_000), ClientActivity::Idle).now_or_never().is_none());
-        queue.acquire(&small, ClientActivity::Idle).now_or_never().unwrap().unwrap();
+        assert!(queue.acquire(None, &small, ClientActivity::Busy).now_or_never().is_none());
+        assert!(queue.acquire(None, &request_part(100_000), ClientActivity::Idle).now_or_never().is_none());
+        queue.acquire(None, &small, ClientActivity::Idle).now_or_never().unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_low_latency_queue_is_used_only_while_the_main_queue_is_busy() {
         let queue = FairQueue::new(&GatewayOptions::default());
-        let take = async |kind| queue.acquire(&request_part(10), kind).await.unwrap();
-        let requested_early = queue.acquire(&request_part(10), ClientActivity::Idle);
+        let take = async |kind| queue.acquire(None, &request_part(10), kind).await.unwrap();
+        let requested_early = queue.acquire(None, &request_part(10), ClientActivity::Idle);
         let mut held = Vec::new();
         for (_, kind) in
             (0..LOW_LATENCY_QUEUE_CAPACITY).zip([ClientActivity::Idle, ClientActivity::Busy].into_iter().cycle())
@@ -379,10 +372,10 @@ mod tests {
     async fn unary_requests_are_refused_when_too_many_are_waiting() {
         let queue = FairQueue::new(&GatewayOptions::default());
         let (full_slot, large) = (request_part(100 * 1024 * 1024), request_part(250_000));
-        let held = queue.acquire(&full_slot, ClientActivity::Busy).await.unwrap();
+        let held = queue.acquire(None, &full_slot, ClientActivity::Busy).await.unwrap();
         let mut waiting = Vec::new();
         let refused = loop {
-            let mut wait = queue.acquire_for_unary_request(&large).boxed();
+            let mut wait = queue.acquire_for_unary_request(None, &large).boxed();
             match (&mut wait).now_or_never() {
                 None => waiting.push(wait),
                 Some(permits) => break permits.unwrap_err(),
@@ -391,12 +384,17 @@ mod tests {
         assert_eq!(refused.kind, proto::ProblemKind::Overloaded);
         let waiting_max = GatewayOptions::default().queued_transactions_max;
         assert_eq!(waiting.len(), waiting_max / usize::try_from(large.permits_needed()).unwrap());
+        let other = RateLimitKey::Certificate("other".into());
+        assert!(
+            queue.acquire_for_unary_request(Some(&other), &large).now_or_never().is_none(),
+            "another client may wait"
+        );
         waiting.pop();
         drop(held);
         for wait in waiting {
             wait.await.unwrap();
         }
         let short = FairQueue::new(&GatewayOptions { queued_transactions_max: 100, ..GatewayOptions::default() });
-        short.acquire_for_unary_request(&full_slot).now_or_never().unwrap().unwrap();
+        short.acquire_for_unary_request(None, &full_slot).now_or_never().unwrap().unwrap();
     }
 }

@@ -41,8 +41,8 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 /// Length of the IPv6 prefix that identifies a site. Its owner chooses the remaining bits (RFC 4291, section 2.5.4).
 const IPV6_PREFIX_BITS: u32 = 64;
 
-/// The identity of a client for rate limiting.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+/// The identity of a client for rate limiting and fair queueing.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RateLimitKey {
     /// The subject of the client's certificate.
     Certificate(Arc<str>),

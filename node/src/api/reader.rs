@@ -13,14 +13,14 @@ use ledger::read_credential::PassFault;
 use proto::convert::Consistency;
 use proto::privacy::CredentialRefusal;
 use proto::{Problem, ProblemKind};
-use seams::offload;
 use seams::sync::Mutex;
-use service::access::has_full_read_access;
+use service::access::{has_full_read_access, request_peer};
 use state::LedgerState;
 use tls::Peer;
 use tokio::time::Instant;
+use tonic::Extensions;
 
-use super::{Api, faults};
+use super::{Api, RateLimitKey, faults};
 
 /// The maximum number of read credentials in one call. Verifying them costs about as much as two of the largest
 /// submissions.
@@ -32,6 +32,8 @@ const VERIFIED_CREDENTIALS_MAX: usize = 4 * READ_CREDENTIALS_MAX;
 #[derive(Debug, Clone)]
 pub struct ReaderIdentity {
     pub(super) peer: Peer,
+    /// The client under which the reader's requests are queued.
+    pub(super) client: Option<RateLimitKey>,
     pub(super) parties: Arc<BTreeSet<Party>>,
     /// The earliest expiry time of the reader's credentials.
     pub(super) expires_at: Option<Instant>,
@@ -62,11 +64,17 @@ impl ReaderIdentity {
     pub fn from_peer(peer: Peer) -> Self {
         Self {
             peer,
+            client: None,
             parties: Arc::default(),
             expires_at: None,
             credentials: Arc::default(),
             policy_change_count_at_last_check: None,
         }
+    }
+
+    /// Identifies the sender of a request, without read credentials.
+    pub(crate) fn from_extensions(extensions: &Extensions) -> Self {
+        Self { client: RateLimitKey::from_extensions(extensions), ..Self::from_peer(request_peer(extensions)) }
     }
 
     /// Returns an anonymous reader, for reading public data.
@@ -126,18 +134,18 @@ impl VerifiedCredentials {
 }
 
 impl Api {
-    /// Verifies a peer's read credentials, given as canonical bytes, and returns the authenticated reader.
+    /// Verifies a caller's read credentials, given as canonical bytes, and returns the authenticated reader.
     ///
     /// # Errors
     /// Fails if a credential is invalid, there are too many credentials, or this node may not have applied their
     /// policies yet.
     pub async fn authenticate_reader(
         &self,
-        peer: Peer,
+        caller: ReaderIdentity,
         encoded_credentials: &[Bytes],
     ) -> Result<ReaderIdentity, Problem> {
-        if encoded_credentials.is_empty() || has_full_read_access(peer) {
-            return Ok(ReaderIdentity::from_peer(peer));
+        if encoded_credentials.is_empty() || has_full_read_access(caller.peer) {
+            return Ok(caller);
         }
         if encoded_credentials.len() > READ_CREDENTIALS_MAX {
             let message = format!(
@@ -164,11 +172,11 @@ impl Api {
         let expires_at = remaining_ms.map(|remaining_ms| Instant::now() + Duration::from_millis(remaining_ms));
         let checked_policy_changes = credentials.iter().all(|it| it.policy_key.is_none()).then_some(0);
         let mut reader = ReaderIdentity {
-            peer,
             parties,
             expires_at,
             credentials,
             policy_change_count_at_last_check: checked_policy_changes,
+            ..caller
         };
         let mut unusable_credential = self.check_credentials_against_policies(&mut reader).await?;
         if matches!(unusable_credential, Some(UnusableCredential::UnknownPolicy(_))) {
@@ -179,7 +187,7 @@ impl Api {
         if let Some(unusable_credential) = unusable_credential {
             return Err(unusable_credential.into());
         }
-        self.verify_signatures(&reader.credentials).await?;
+        self.verify_signatures(&reader).await?;
         Ok(reader)
     }
 
@@ -193,13 +201,14 @@ impl Api {
         // Read the number of policy changes first, so that a change during this check triggers another check.
         let Some(changes) = reader.policy_change_count_if_recheck_due(replica.state()) else { return Ok(None) };
         let (state, checked) = (Arc::clone(replica.state()), reader.clone());
-        let unusable_credential = offload(replica.compute(), move || checked.find_unusable_credential(&state)).await?;
+        let unusable_credential =
+            self.run_client_job(reader.client.as_ref(), move || checked.find_unusable_credential(&state)).await??;
         reader.policy_change_count_at_last_check = unusable_credential.is_none().then_some(changes);
         Ok(unusable_credential)
     }
 
-    async fn verify_signatures(&self, credentials: &[ReadCredential]) -> Result<(), Problem> {
-        let unverified = self.0.verified_credentials.unverified_among(credentials);
+    async fn verify_signatures(&self, reader: &ReaderIdentity) -> Result<(), Problem> {
+        let unverified = self.0.verified_credentials.unverified_among(&reader.credentials);
         if unverified.is_empty() || is_injected(InjectedBug::ReadCredentialUnverified) {
             return Ok(());
         }
@@ -207,7 +216,7 @@ impl Api {
             UnverifiedSignature::all_valid(unverified.iter().map(ReadCredential::signature_to_verify))
                 .then_some(unverified)
         };
-        let verified_credentials = offload(self.replica()?.compute(), verify).await;
+        let verified_credentials = self.run_client_job(reader.client.as_ref(), verify).await?;
         self.0
             .verified_credentials
             .add(verified_credentials.ok_or_else(|| invalid_credential_problem(PassFault::FalseSignature))?);

@@ -91,7 +91,7 @@ impl Api {
         slot: &SubmitRequestPart,
     ) -> Result<AdmissionPermits, Problem> {
         self.rate_limiter().try_consume(client, slot.permits_needed())?;
-        self.fair_queue().acquire_for_unary_request(slot).await
+        self.fair_queue().acquire_for_unary_request(client, slot).await
     }
 
     /// Waits for the client's rate limit and acquires admission permits for one part of a streamed request.
@@ -102,7 +102,7 @@ impl Api {
         kind: ClientActivity,
     ) -> BoxFuture<'static, Result<AdmissionPermits, Problem>> {
         let rate_limit_wait = self.rate_limiter().consume_or_wait(client, slot.permits_needed(), slot.deadline);
-        let permits = self.fair_queue().acquire(slot, kind);
+        let permits = self.fair_queue().acquire(client, slot, kind);
         async move {
             rate_limit_wait.await?;
             permits.await
@@ -195,7 +195,7 @@ impl Api {
         let lane = permits.as_ref().map_or(Lane::Bulk, AdmissionPermits::lane);
         let submissions = std::mem::take(&mut slot.submissions);
         let admit = |submission: wire::Submission| {
-            let submission_permits = permits.as_mut().and_then(|permits| permits.split_for_submission(&submission));
+            let submission_permits = permits.as_mut().map(|permits| permits.split_for_submission(&submission));
             let decisions =
                 ready.clone().and_then(|()| self.admit_submission(lane, &submission, &slot, submission_permits));
             // Drop the transactions of a refused submission now, instead of holding them until the client reads the

@@ -30,7 +30,6 @@ use ledger::{
 use proto::convert::LogPosition;
 use proto::privacy::CredentialRefusal;
 use proto::{Problem, ProblemKind, wire};
-use seams::offload;
 use service::access::{has_full_read_access, require_full_read_access};
 use state::{
     AssetDescriptionStatus, AttestationRefusal, BalanceScan, HoldingsCursor, HoldingsPage, LedgerState,
@@ -119,9 +118,10 @@ impl Api {
         reader: &ReaderIdentity,
         read: impl FnOnce(&VisibleLedger<'_>) -> Result<T, Problem> + Send + 'static,
     ) -> Result<T, Problem> {
-        let replica = self.replica()?;
-        let (state, reader) = (Arc::clone(replica.state()), reader.clone());
-        offload(replica.compute(), move || {
+        let state = Arc::clone(self.replica()?.state());
+        let client = reader.client.as_ref();
+        let reader = reader.clone();
+        self.run_client_job(client, move || {
             let is_private = state.is_private();
             let result = read(&VisibleLedger { state: &state, reader: &reader, is_private });
             reader.check_not_revoked(&state)?;
@@ -130,7 +130,7 @@ impl Api {
                 false => Err(Problem::new(ProblemKind::StaleRead, "the ledger became private during the read")),
             }
         })
-        .await
+        .await?
     }
 
     /// Refuses a reader that may not see everything.

@@ -11,7 +11,6 @@ use proto::wire::ledger_server::Ledger;
 use proto::{ConversionFault, Problem};
 use seams::stages::Stage;
 use seams::traces::{Arrival, Call};
-use service::access::request_peer;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -61,7 +60,7 @@ impl LedgerService {
         request: &Request<T>,
         credentials: &'a [Bytes],
     ) -> impl Future<Output = Result<ReaderIdentity, Problem>> + use<'a, T> {
-        self.api.authenticate_reader(request_peer(request.extensions()), credentials)
+        self.api.authenticate_reader(ReaderIdentity::from_extensions(request.extensions()), credentials)
     }
 
     /// Spawns a task that submits a stream of requests. Each item of the returned stream holds the results that were

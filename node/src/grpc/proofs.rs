@@ -44,7 +44,7 @@ impl Proofs for ProofsService {
         &self,
         request: Request<wire::WatchEvidenceRequest>,
     ) -> Result<Response<Self::WatchEvidenceStream>, Status> {
-        let reader = ReaderIdentity::from_peer(request_peer(request.extensions()));
+        let reader = ReaderIdentity::from_extensions(request.extensions());
         let evidence = self.api.watch_evidence(reader, request.into_inner().from_batch).await?;
         let to_wire = |evidence: Result<_, Problem>| {
             evidence.map(|(batch, record)| wire::BatchEvidence { batch, record }).map_err(Status::from)
@@ -104,8 +104,7 @@ impl Proofs for ProofsService {
     ) -> Result<Response<wire::GetSubtreesResponse>, Status> {
         let subtrees =
             request.get_ref().subtrees.iter().map(|it| Subtree { height: it.height, index: it.index }).collect();
-        let roots =
-            self.api.subtree_roots(&ReaderIdentity::from_peer(request_peer(request.extensions())), subtrees).await?;
+        let roots = self.api.subtree_roots(&ReaderIdentity::from_extensions(request.extensions()), subtrees).await?;
         let roots =
             roots.iter().map(|root| root.map(|root| Bytes::copy_from_slice(root.as_bytes())).unwrap_or_default());
         Ok(Response::new(wire::GetSubtreesResponse { roots: roots.collect() }))

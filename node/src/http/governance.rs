@@ -1,19 +1,21 @@
 //! HTTP handlers for the ledger's settings and for the changes that its governors sign.
 
-use axum::body::{Body, to_bytes};
+use axum::Extension;
+use axum::body::Body;
 use axum::extract::State;
 use json::governance::{GovernanceView, SignedChangesView, SubmittedChangeView};
 use proto::{Problem, convert};
 use rest::{QueryParameters, parse_json_body};
 use seams::saturating;
 use serde::Deserialize;
+use service::connections::Caller;
 use utoipa::{IntoParams, ToSchema};
 
+use super::body::receive_and_parse;
 use super::query::{ConsistencyLevelQuery, ConsistencyText, parse_consistency};
 use super::{JsonResult, json_response};
-use crate::api::Api;
 use crate::api::governance::Submitter;
-use crate::message_limits::{self, REQUEST_BYTES_MAX};
+use crate::api::{Api, RateLimitKey};
 
 /// Get the ledger's settings: governors, voters, validators, provers and retention
 #[utoipa::path(get, path = "/v1/governance", tag = "governance", params(ConsistencyLevelQuery),
@@ -66,12 +68,14 @@ struct ChangeBody {
 /// Resubmitting a change is always safe. The first governors are appointed with `seriatim admin submit` instead.
 #[utoipa::path(post, path = "/v1/governance/changes", tag = "governance", request_body = ChangeBody,
     responses((status = 200, description = "The change has taken effect", body = SubmittedChangeView)))]
-pub(super) async fn submit_change(State(api): State<Api>, body: Body) -> JsonResult {
-    let metered_body = Body::new(api.message_limits().meter_single_message(body));
-    let body = to_bytes(metered_body, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::to_problem(&fault))?;
-    let ChangeBody { change } = parse_json_body(&body)?;
-    let bytes = hex::decode(change.split_whitespace().collect::<String>())
-        .map_err(|_no_digits| Problem::bad_request("change", "is not hexadecimal"))?;
-    let signed = convert::decode_canonical("change", &bytes).map_err(Problem::from)?;
+pub(super) async fn submit_change(State(api): State<Api>, caller: Option<Extension<Caller>>, body: Body) -> JsonResult {
+    let client = caller.as_deref().map(RateLimitKey::from_caller);
+    let parse = |body: bytes::Bytes| {
+        let ChangeBody { change } = parse_json_body(&body)?;
+        let bytes = hex::decode(change.split_whitespace().collect::<String>())
+            .map_err(|_no_digits| Problem::bad_request("change", "is not hexadecimal"))?;
+        Ok(convert::decode_canonical("change", &bytes)?)
+    };
+    let signed = receive_and_parse(&api, client.as_ref(), body, parse).await?;
     json_response(SubmittedChangeView { done: api.submit_signed_change(&signed, Submitter::AnyClient).await? })
 }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use ledger::read_credential::PassFault;
 use proto::privacy::CredentialRefusal;
 use rest::HttpFailure;
-use service::access::request_peer;
 
 use crate::api::{Api, ReaderIdentity};
 
@@ -23,6 +22,6 @@ impl FromRequestParts<Api> for ReaderIdentity {
         let credentials: Vec<Bytes> = credentials
             .collect::<Result<_, _>>()
             .map_err(|_no_digits| CredentialRefusal::Invalid.into_problem(PassFault::Malformed.to_string()))?;
-        Ok(api.authenticate_reader(request_peer(&parts.extensions), &credentials).await?)
+        Ok(api.authenticate_reader(Self::from_extensions(&parts.extensions), &credentials).await?)
     }
 }

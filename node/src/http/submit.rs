@@ -7,7 +7,7 @@
 //! one outcome, so a repeated request finds the same outcome, and its response is only marked as a repeat.
 
 use axum::Extension;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
@@ -27,9 +27,9 @@ use service::connections::Caller;
 use tls::Peer;
 use utoipa::ToSchema;
 
+use super::body::receive_and_parse;
 use super::{JsonResult, json_response};
 use crate::api::{Api, RateLimitKey};
-use crate::message_limits::{self, REQUEST_BYTES_MAX};
 
 /// The maximum number of submissions in a request, which bounds the size of the response. The request size limit is
 /// reached first unless the request contains empty submissions.
@@ -97,52 +97,66 @@ async fn handle_request(
     body: Body,
     arrival: &Arrival,
 ) -> Result<Response, HttpFailure> {
-    let metered_body = Body::new(api.message_limits().meter_single_message(body));
-    let body = to_bytes(metered_body, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::to_problem(&fault))?;
-    let request: SubmitBody = parse_json_body(&body)?;
-    if request.submissions.len() > SUBMISSIONS_PER_REQUEST_MAX {
-        let message =
-            format!("a request may contain at most {SUBMISSIONS_PER_REQUEST_MAX} submissions: send several requests");
-        return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
-    }
-    let key_use = api.idempotency_keys().bind_key_to_payload(&format!("{client:?}"), headers, &[&body])?;
-    let mut response = submit_and_respond(api, client, request, arrival).await.into_response();
+    let parse = {
+        let api = api.clone();
+        let client = format!("{client:?}");
+        let headers = headers.clone();
+        move |body: Bytes| {
+            let request: SubmitBody = parse_json_body(&body)?;
+            if request.submissions.len() > SUBMISSIONS_PER_REQUEST_MAX {
+                let message = format!(
+                    "a request may contain at most {SUBMISSIONS_PER_REQUEST_MAX} submissions: send several requests"
+                );
+                return Err(Problem::new(ProblemKind::MessageTooLarge, message));
+            }
+            let key_use = api.idempotency_keys().bind_key_to_payload(&client, &headers, &[&body])?;
+            Ok((key_use, request.submissions.is_empty(), decode_request(&request)))
+        }
+    };
+    let (key_use, is_single, request) = receive_and_parse(api, client, body, parse).await?;
+    let submit = async { submit_and_respond(api, client, request?, is_single, arrival).await };
+    let mut response = submit.await.into_response();
     if let Some(key_use) = key_use {
         api.idempotency_keys().mark_if_replayed(&key_use, &mut response);
     }
     Ok(response)
 }
 
-async fn submit_and_respond(
-    api: &Api,
-    client: Option<&RateLimitKey>,
-    request: SubmitBody,
-    arrival: &Arrival,
-) -> Result<Response, HttpFailure> {
-    let timeout_ms = request.timeout_ms;
-    match (request.transactions.is_empty(), request.submissions.is_empty()) {
-        (false, true) => {
-            let submissions = vec![decode_submission("transactions", 0, &request.transactions)?];
-            let results = api.submit(client, wire::SubmitRequest { submissions, timeout_ms }, arrival).await?;
-            let result = results.into_iter().next().expect("as many results as submissions");
-            Ok(single_submission_response(result)?.into_response())
-        }
+fn decode_request(request: &SubmitBody) -> Result<wire::SubmitRequest, Problem> {
+    let submissions = match (request.transactions.is_empty(), request.submissions.is_empty()) {
+        (false, true) => vec![decode_submission("transactions", 0, &request.transactions)?],
         (true, false) => {
             let decode = |(position, item): (usize, &SubmissionBody)| {
                 decode_submission(&format!("submissions[{position}].transactions"), item.tag, &item.transactions)
             };
-            let submissions = request.submissions.iter().enumerate().map(decode).collect::<Result<_, _>>()?;
-            let results = api.submit(client, wire::SubmitRequest { submissions, timeout_ms }, arrival).await?;
-            let view = json_response(SubmitResponseView {
-                outcomes: Vec::new(),
-                results: results.iter().map(Into::into).collect(),
-            })?;
-            Ok((results.iter().any(is_transient).then_some(Extension(TransientResponseMarker)), view).into_response())
+            request.submissions.iter().enumerate().map(decode).collect::<Result<_, _>>()?
         }
         (true, true) | (false, false) => {
-            Err(Problem::bad_request("body", "must contain exactly one of \"transactions\" and \"submissions\"").into())
+            return Err(Problem::bad_request(
+                "body",
+                "must contain exactly one of \"transactions\" and \"submissions\"",
+            ));
         }
+    };
+    Ok(wire::SubmitRequest { submissions, timeout_ms: request.timeout_ms })
+}
+
+/// `is_single` tells whether the body had the form for a single submission.
+async fn submit_and_respond(
+    api: &Api,
+    client: Option<&RateLimitKey>,
+    request: wire::SubmitRequest,
+    is_single: bool,
+    arrival: &Arrival,
+) -> Result<Response, HttpFailure> {
+    let results = api.submit(client, request, arrival).await?;
+    if is_single {
+        let result = results.into_iter().next().expect("as many results as submissions");
+        return Ok(single_submission_response(result)?.into_response());
     }
+    let view =
+        json_response(SubmitResponseView { outcomes: Vec::new(), results: results.iter().map(Into::into).collect() })?;
+    Ok((results.iter().any(is_transient).then_some(Extension(TransientResponseMarker)), view).into_response())
 }
 
 /// Whether a retry may have a different result.

@@ -193,6 +193,12 @@ impl SimCluster {
             local_validation_bytes_max: if id == 3 { 1024 } else { 0 },
             ..PoolOptions::default()
         };
+        let (gateway, pool) = if options.validator_speeds.is_some() { Default::default() } else { (gateway, pool) };
+        if options.validator_speeds.is_some() {
+            let production = sequencer::SequencerOptions::new(id);
+            sequencer.append_bytes_max = production.append_bytes_max;
+            sequencer.cache_bytes_max = production.cache_bytes_max;
+        }
         let key = self.machine(id).key.clone();
         let accepted_state = self.machine(id).process().accepted_state;
         let (identity, validation) = (self.0.identity, ServiceOptions::default());

@@ -70,8 +70,10 @@ impl SimCluster {
         let group = TaskGroup::new();
         self.0.world.record(&TraceEvent::Started(&machine.address));
         let (identity, key) = (self.0.identity, machine.key.clone());
-        let service =
-            ValidatorService::new(ServiceOptions::default(), identity, Limits::V1, key.clone(), Arc::new(Inline));
+        let speed = self.0.options.validator_speeds.as_ref().map(|speeds| speeds[index]);
+        let simulated_delay_per_transaction = speed.map_or(Duration::ZERO, |speed| Duration::from_secs(1) / speed);
+        let options = ServiceOptions { simulated_delay_per_transaction, ..ServiceOptions::default() };
+        let service = ValidatorService::new(options, identity, Limits::V1, key.clone(), Arc::new(Inline));
         let nodes: Vec<_> = self.node_addresses();
         let announcer = Announcer {
             identity,

@@ -153,6 +153,7 @@ pub(super) fn draw_cluster_options(world: &Simulation) -> ClusterOptions {
         preferred_leaders: Vec::new(),
         first_election_grace: Duration::ZERO,
         bundles_in_flight_max: 4,
+        validator_speeds: None,
         provers: Vec::new(),
         keep_history_ms: world.chance(700).then_some(KEEP_HISTORY_MS_MIN),
         protocol: if world.chance(OLD_PROTOCOL_PER_MILLE) { Protocol::REGISTRY } else { Protocol::NEWEST },

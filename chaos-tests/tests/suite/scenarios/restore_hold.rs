@@ -155,7 +155,8 @@ impl ApiNode {
             .encode()
         });
         self.call(async move |api| {
-            api.authenticate_reader(tls::Peer::WithoutCertificate, &[credential.into()]).await.is_ok()
+            let caller = node::api::ReaderIdentity::from_peer(tls::Peer::WithoutCertificate);
+            api.authenticate_reader(caller, &[credential.into()]).await.is_ok()
         })
         .await
     }

@@ -24,7 +24,8 @@ async fn credential(cluster: &TestCluster, keys: &Keys) -> ReadCredential {
 }
 
 async fn authenticate(api: &Api, credential: ReadCredential) -> Result<ReaderIdentity, Problem> {
-    api.authenticate_reader(Peer::WithRole(Role::Client), &[credential.encode().into()]).await
+    api.authenticate_reader(ReaderIdentity::from_peer(Peer::WithRole(Role::Client)), &[credential.encode().into()])
+        .await
 }
 
 /// Reads Alice's holdings as `reader`, and returns the number of her unspent outputs.
