@@ -119,6 +119,13 @@ enum CliCommand {
     Completions(completions::CompletionsArguments),
 }
 
+/// Returns the number of threads for asynchronous tasks: `TOKIO_WORKER_THREADS`, or one fewer than there are cores. That
+/// leaves a core for the threads that validate, apply and store transactions.
+fn async_thread_count() -> usize {
+    let configured = std::env::var("TOKIO_WORKER_THREADS").ok().and_then(|count| count.parse().ok());
+    configured.unwrap_or_else(|| service::resources::available_cores().get() - 1).max(1)
+}
+
 impl Cli {
     /// Lowers the CPU priority of a prover or backup process, so that nodes on the same machine run first. Threads
     /// inherit the priority, so call this before starting any thread.
@@ -138,14 +145,11 @@ impl Cli {
             return tokio::runtime::Builder::new_current_thread();
         }
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        // Use one Tokio worker fewer than there are cores, leaving a core for the threads that validate, apply and
-        // store transactions. On two cores, the single worker also avoids cross-thread wake-ups.
-        let processes_transactions = matches!(
-            self.command,
-            CliCommand::Node(_) | CliCommand::Validator(_) | CliCommand::Desk(_) | CliCommand::Bench(_)
-        );
-        if processes_transactions && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
-            runtime.worker_threads(std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1)));
+        if matches!(self.command, CliCommand::Node(_)) {
+            // This runtime runs Raft. The node starts the other threads for its servers.
+            runtime.worker_threads(1);
+        } else if matches!(self.command, CliCommand::Validator(_) | CliCommand::Desk(_) | CliCommand::Bench(_)) {
+            runtime.worker_threads(async_thread_count());
         }
         runtime
     }

@@ -280,6 +280,8 @@ pub struct NodeConfig {
     pub client_rate: Option<ClientRate>,
     /// Threads for parallel work; 0 means one per core.
     pub compute_threads: usize,
+    /// The number of threads for incoming connections, besides the caller's runtime, which runs Raft.
+    pub server_threads: usize,
     /// The date from `--accept-clock`, as Unix milliseconds at midnight UTC. A single-voter cluster accepts a clock
     /// jump to this date.
     pub confirmed_date_unix_ms: Option<u64>,
@@ -382,6 +384,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
             queued_transactions_max: settings.queued_transactions_max,
             client_rate: resolve_client_rate(settings.client_rate_max, settings.client_burst_max)?,
             compute_threads: settings.compute_threads.unwrap_or(0),
+            server_threads: 0,
             confirmed_date_unix_ms: settings.accept_clock.as_deref().map(parse_date_as_unix_ms).transpose()?,
             expects_governed_ledger: settings.governed.unwrap_or(false),
             trusted_snapshot_state_hash: settings.accept_state.as_deref().map(parse_state_hash).transpose()?,

@@ -6,6 +6,7 @@ pub mod validator;
 mod joining;
 mod key;
 mod listeners;
+mod server_threads;
 
 use anyhow::Context;
 use seams::Address;

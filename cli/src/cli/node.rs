@@ -70,6 +70,7 @@ impl NodeArgs {
     ) -> anyhow::Result<ExitCode> {
         role::init_telemetry("node", config.log_format);
         let mut stop_signal = std::pin::pin!(super::signals::wait_for_stop_request(self.role.attached));
+        let config = NodeConfig { server_threads: super::async_thread_count() - 1, ..config };
         let start_up = RunningNode::start_with_delays(config, delays);
         let mut node = tokio::select! {
             // Poll the start-up first, so that a wrong key or certificate is reported even if a stop signal is already

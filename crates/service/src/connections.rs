@@ -70,6 +70,8 @@ pub struct LimitedListener {
     client_preface_bytes: usize,
     connection_table: Arc<ConnectionTable>,
     tls: Option<(Identity, ApplicationProtocol)>,
+    /// Held while waiting for a connection. The lock is fair, so listeners that share it accept in turn.
+    turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl LimitedListener {
@@ -82,6 +84,19 @@ impl LimitedListener {
             client_preface_bytes: preface_bytes,
             connection_table: ConnectionTable::new(connections_max),
             tls: None,
+            turn: Arc::default(),
+        }
+    }
+
+    /// Returns a listener for another handle of the same socket. Both share the limits, and accept connections in turn.
+    #[must_use]
+    pub fn share_with(&self, listener: TcpListener) -> Self {
+        Self {
+            listener,
+            client_preface_bytes: self.client_preface_bytes,
+            connection_table: self.connection_table(),
+            tls: self.tls.clone(),
+            turn: Arc::clone(&self.turn),
         }
     }
 
@@ -98,6 +113,7 @@ impl LimitedListener {
 
     /// Waits for and returns the next connection. Connections that exceed the limits are closed and skipped.
     pub async fn accept(&self) -> Connection {
+        let _turn = self.turn.lock().await;
         loop {
             let (stream, address) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
@@ -270,6 +286,7 @@ impl Connected for Connection {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
+    use futures::{FutureExt, StreamExt};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 
@@ -300,6 +317,22 @@ mod tests {
         drop(open);
         let _another = TcpStream::connect(address).await.unwrap();
         drop(connections.accept().await);
+    }
+
+    #[tokio::test]
+    async fn listeners_that_share_a_socket_accept_in_turn() {
+        let (first, address) = listen(16, 0).await;
+        let socket = std::os::fd::AsFd::as_fd(&first.listener).try_clone_to_owned().unwrap();
+        let second = first.share_with(TcpListener::from_std(socket.into()).unwrap());
+        let numbered = |listener: LimitedListener, number: u8| listener.incoming().map(move |_| number).boxed();
+        let mut accepted = futures::stream::select(numbered(first, 1), numbered(second, 2));
+        assert!(accepted.next().now_or_never().is_none());
+        let mut order = Vec::new();
+        for _ in 0..4 {
+            let _client = TcpStream::connect(address).await.unwrap();
+            order.push(accepted.next().await.unwrap());
+        }
+        assert_eq!(order, [1, 2, 1, 2]);
     }
 
     #[tokio::test]

@@ -7,6 +7,7 @@ use service::connections::{LimitedListener, connections_max, raise_open_file_lim
 use service::http::{Servers, bind};
 use tls::{ApplicationProtocol, Identity};
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 
 use crate::grpc::HTTP2_PREFACE_BYTES;
 
@@ -26,28 +27,31 @@ impl Listeners {
         Ok((self.grpc.local_addr()?, self.http.local_addr()?))
     }
 
-    /// Returns new handles for the same sockets. The ports stay open until all handles are dropped.
-    pub(super) fn try_clone(&self) -> std::io::Result<Self> {
-        let duplicate = |listener: &TcpListener| TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into());
-        Ok(Self { grpc: duplicate(&self.grpc)?, http: duplicate(&self.http)? })
-    }
-
+    /// Starts the gRPC and the HTTP server on the given runtimes. The gRPC runtimes take turns to accept connections.
+    /// The ports stay open until the servers have stopped and `self` is dropped.
     pub(super) fn serve(
-        self,
-        routes: tonic::service::Routes,
-        router: axum::Router,
+        &self,
+        (routes, grpc_runtimes): (tonic::service::Routes, &[Handle]),
+        (router, http_runtime): (axum::Router, &Handle),
         identity: Option<&Identity>,
-    ) -> Servers {
-        let grpc = LimitedListener::new(self.grpc, connections_max(raise_open_file_limit()), HTTP2_PREFACE_BYTES)
-            .with_tls(identity.cloned(), ApplicationProtocol::Grpc);
+    ) -> std::io::Result<Servers> {
+        let duplicate = |listener: &TcpListener| TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into());
+        let connections =
+            LimitedListener::new(duplicate(&self.grpc)?, connections_max(raise_open_file_limit()), HTTP2_PREFACE_BYTES)
+                .with_tls(identity.cloned(), ApplicationProtocol::Grpc);
         let mut servers = Servers::default();
-        let stop_signal = servers.stop_requested();
-        servers.spawn(grpc, |grpc| async move {
-            if let Err(error) = crate::grpc::serve(grpc, routes, stop_signal).await {
-                tracing::error!(%error, "the gRPC server stopped");
-            }
-        });
-        servers.spawn_http(self.http, router, identity);
-        servers
+        for runtime in grpc_runtimes {
+            let _on_grpc_runtime = runtime.enter();
+            let stop_signal = servers.stop_requested();
+            let routes = routes.clone();
+            servers.spawn(connections.share_with(duplicate(&self.grpc)?), |connections| async move {
+                if let Err(error) = crate::grpc::serve(connections, routes, stop_signal).await {
+                    tracing::error!(%error, "the gRPC server stopped");
+                }
+            });
+        }
+        let _on_http_runtime = http_runtime.enter();
+        servers.spawn_http(duplicate(&self.http)?, router, identity);
+        Ok(servers)
     }
 }

@@ -24,6 +24,7 @@ use validator::{PoolOptions, ServiceOptions};
 use super::joining::ConfiguredCluster;
 use super::key::load_or_create_node_key;
 use super::listeners::Listeners;
+use super::server_threads::ServerThreads;
 use super::{ReadyInfo, advertised_address};
 use crate::api::{Api, NodeInfo};
 use crate::backup::refuse_unfinished_restore;
@@ -72,6 +73,7 @@ struct NodeResources {
     signing_key: SigningKey,
     tls_identity: Option<Identity>,
     listeners: Listeners,
+    server_threads: ServerThreads,
     ready_info: ReadyInfo,
     compute: Arc<dyn Compute>,
     clock: Arc<dyn Clock>,
@@ -211,6 +213,7 @@ impl NodeResources {
         });
         let integrity = IntegrityTracker::load(config.id, volume, Arc::clone(&clock)).context(OPEN_FAILED_MESSAGE)?;
         Ok(Self {
+            server_threads: ServerThreads::start(config.server_threads)?,
             config,
             gateway,
             info,
@@ -249,8 +252,11 @@ impl NodeResources {
     fn start_servers(&self, tasks: TaskGroup) -> anyhow::Result<ReplicaRuntime> {
         let api = Api::new(self.info.clone(), Channels::with_identity(self.tls_identity.clone()), &self.gateway);
         api.set_integrity_tracker(self.integrity.clone());
-        let (routes, router) = (grpc::node_routes(&api)?, http::node_router(&api));
-        let servers = self.listeners.try_clone()?.serve(routes, router, self.tls_identity.as_ref());
+        let servers = self.listeners.serve(
+            (grpc::node_routes(&api)?, &self.server_threads.grpc),
+            (http::node_router(&api), &self.server_threads.http),
+            self.tls_identity.as_ref(),
+        )?;
         Ok(ReplicaRuntime { api, servers, tasks, log: Weak::new() })
     }
 

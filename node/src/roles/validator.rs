@@ -66,7 +66,8 @@ impl RunningValidator {
         });
         drop(tasks.spawn(health.clone().log_changes()));
         let router = http::validator_router(&service, health);
-        let servers = listeners.serve(routes, router, tls.as_ref());
+        let runtime = tokio::runtime::Handle::current();
+        let servers = listeners.serve((routes, std::slice::from_ref(&runtime)), (router, &runtime), tls.as_ref())?;
         let announcer = Announcer {
             identity,
             key: key.clone(),
