@@ -119,7 +119,8 @@ struct RequestQueue {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TransactionPurpose {
     Requests(QueueId),
-    /// Merges or rebalances an asset's positions. Each asset has at most one maintenance transaction in flight.
+    /// Merges or rebalances an asset's positions. Each asset has at most one maintenance transaction in flight, except
+    /// that several may split funds for swaps.
     Maintenance(AssetType),
     /// Refunds expired allocations.
     Refund,
@@ -172,6 +173,8 @@ pub(super) struct Engine {
     /// The assets that have a merge or split transaction in flight, each with the request queue that is waiting for
     /// that transaction, if any.
     assets_under_maintenance: BTreeMap<AssetType, Option<QueueId>>,
+    /// For each split in flight that serves reservations, the number of waiting reservations that it covers.
+    reservation_splits_by_asset: BTreeMap<AssetType, VecDeque<usize>>,
     /// The assets whose last merge or split failed. They are not merged or split again until the holdings are next read
     /// from the ledger.
     maintenance_suspended_assets: BTreeSet<AssetType>,
@@ -226,6 +229,7 @@ impl Engine {
             pending_retries: FuturesUnordered::new(),
             activity_by_asset: BTreeMap::new(),
             assets_under_maintenance: BTreeMap::new(),
+            reservation_splits_by_asset: BTreeMap::new(),
             maintenance_suspended_assets: BTreeSet::new(),
             priority_queue_id_by_asset: BTreeMap::new(),
             refunds_in_flight: BTreeMap::new(),
@@ -343,8 +347,10 @@ impl Engine {
         }
         queue.waiting_requests.push_back(item);
         // Do not dispatch a blocked queue, because the new request cannot overtake the first. The `p99` strategy is an
-        // exception, because each request changes its estimate of request sizes.
-        if !queue.is_blocked || matches!(self.selector, InputSelector::BestFitFromPool(_)) {
+        // exception, because each request changes its estimate of request sizes. So is a reservation, which may need a
+        // further split.
+        let may_need_split = matches!(id, (Some(asset), QueueKind::Reservations) if self.reservation_splits_by_asset.contains_key(&asset));
+        if !queue.is_blocked || may_need_split || matches!(self.selector, InputSelector::BestFitFromPool(_)) {
             self.dirty_queues.insert(id);
         }
     }

@@ -8,15 +8,16 @@
 //! and unused positions can be spent normally. A swap's funds reservation can request an exact-amount position on any
 //! ledger.
 
+use ledger::view::LiveOutput;
 use ledger::{AssetType, Quantity};
 
 use super::super::attempt::{AttemptResult, may_succeed_later};
-use super::super::funds::{quantity_of, saturating_difference, saturating_sum};
+use super::super::funds::{Funds, quantity_of, saturating_difference, saturating_sum};
 use super::super::request::{PendingRequest, QueueKind};
 use super::super::reservation::ReservationSizing;
 use super::super::selection::{InputSelector, Selection, split_evenly, total_quantity};
 use super::queues::LOOKAHEAD_REQUESTS_MAX;
-use super::{Engine, QueueId};
+use super::{Engine, QueueId, TransactionPurpose};
 use crate::connection::holdings::skip_overflowing;
 
 /// The maximum number of exact-amount positions that one split transaction creates for upcoming payments. The same
@@ -48,29 +49,65 @@ impl Engine {
         })
     }
 
-    /// Sends a split transaction that creates an exact-amount position for the queue's next batch of requests, and for
-    /// as many later batches as the funds cover.
-    pub(super) fn launch_split(
+    /// Sends split transactions that create an exact-amount position for the queue's next batch of requests, and for as
+    /// many later batches as the funds cover.
+    pub(super) fn launch_splits(
         &mut self,
         id: QueueId,
         asset: AssetType,
         next_batch_amount: Quantity,
         next_batch_size: usize,
     ) {
-        let InputSelector::EqualShards { target_shard_count: target } = self.selector else { return };
-        if self.assets_under_maintenance.contains_key(&asset) {
-            return;
+        if !self.assets_under_maintenance.contains_key(&asset) {
+            let Some((split, covered)) = self.plan_first_split(id, asset, next_batch_amount, next_batch_size) else {
+                return;
+            };
+            self.launch_maintenance(split, None);
+            if id.1 == QueueKind::Reservations && self.assets_under_maintenance.contains_key(&asset) {
+                self.reservation_splits_by_asset.insert(asset, [covered].into());
+            }
         }
+        while let Some((split, covered)) = self.plan_further_split(id, asset) {
+            self.reservation_splits_by_asset.entry(asset).or_default().push_back(covered);
+            self.launch_transaction(TransactionPurpose::Maintenance(asset), Vec::new(), split);
+        }
+    }
+
+    /// Plans a split for the reservations that the splits in flight do not cover. Each swap needs a position of its own,
+    /// so one split at a time would limit an account to [`SPLIT_OUTPUTS_MAX`] swaps per commit.
+    fn plan_further_split(&self, id: QueueId, asset: AssetType) -> Option<(Selection, usize)> {
+        let covered: usize = self.reservation_splits_by_asset.get(&asset)?.iter().sum();
+        let uncovered =
+            self.queues.get(&id)?.waiting_requests.len().min(LOOKAHEAD_REQUESTS_MAX).saturating_sub(covered);
+        // Let the splits grow with the demand, so that a stream of swaps does not get one split each.
+        if id.1 != QueueKind::Reservations
+            || uncovered < (covered / 2).clamp(1, SPLIT_OUTPUTS_MAX / 4)
+            || self.maintenance_suspended_assets.contains(&asset)
+        {
+            return None;
+        }
+        let amounts = self.predict_later_batch_amounts(id, asset, covered);
+        let total = amounts.iter().copied().reduce(saturating_sum)?;
+        let funds = self.funds.lock();
+        let shard =
+            funds.random_large_position(&asset, self.sender.client.entropy()).filter(|it| quantity_of(it) > total)?;
+        self.plan_split(&funds, asset, vec![shard], amounts)
+    }
+
+    fn plan_first_split(
+        &self,
+        id: QueueId,
+        asset: AssetType,
+        next_batch_amount: Quantity,
+        next_batch_size: usize,
+    ) -> Option<(Selection, usize)> {
         let funds = self.funds.lock();
         let shard = funds
             .random_large_position(&asset, self.sender.client.entropy())
             .filter(|it| quantity_of(it) >= next_batch_amount);
-        let Some(mut claim) = shard
+        let claim = shard
             .map(|it| vec![it])
-            .or_else(|| funds.select_inputs(&asset, next_batch_amount, self.limits.inputs_max).ok())
-        else {
-            return;
-        };
+            .or_else(|| funds.select_inputs(&asset, next_batch_amount, self.limits.inputs_max).ok())?;
         let surplus = funds
             .asset_totals(&asset)
             .free_positions
@@ -82,25 +119,38 @@ impl Engine {
             .take(surplus)
             .copied()
             .collect();
-        claim = skip_overflowing(claim.into_iter().chain(surplus_positions)).collect();
+        let claim = skip_overflowing(claim.into_iter().chain(surplus_positions)).collect();
+        let covered_requests = if id.1 == QueueKind::Reservations { 1 } else { next_batch_size };
+        let later_amounts = self.predict_later_batch_amounts(id, asset, covered_requests);
+        self.plan_split(&funds, asset, claim, std::iter::once(next_batch_amount).chain(later_amounts))
+    }
 
-        let (mut rest, mut split_outputs) = (total_quantity(&claim), Vec::new());
-        for amount in
-            std::iter::once(next_batch_amount).chain(self.predict_later_batch_amounts(id, asset, next_batch_size))
-        {
+    /// Splits `claim` into as many of `amounts` as it covers, and the change. Returns the transaction and the number of
+    /// covered amounts.
+    fn plan_split(
+        &self,
+        funds: &Funds,
+        asset: AssetType,
+        claim: Vec<LiveOutput>,
+        amounts: impl IntoIterator<Item = Quantity>,
+    ) -> Option<(Selection, usize)> {
+        let InputSelector::EqualShards { target_shard_count: target } = self.selector else { return None };
+        let mut rest = total_quantity(&claim);
+        let mut split_outputs = Vec::new();
+        for amount in amounts {
             if amount > rest {
                 break;
             }
             rest = saturating_difference(rest, amount);
             split_outputs.push((asset, amount));
         }
+        let covered = split_outputs.len();
         // Split the change into several large positions, so that processes that share the key rarely select the same
         // position.
         let other_positions = funds.free_positions(&asset).rev().filter(|it| !claim.contains(it)).take(target);
         let large = other_positions.filter(|it| quantity_of(it).minor_units() > rest.minor_units() / 8).count();
         split_outputs.extend(split_evenly(asset, rest, (target - large).min(SPLIT_OUTPUTS_MAX)));
-        drop(funds);
-        self.launch_maintenance(Selection { inputs: claim, split_outputs, ..Selection::default() }, None);
+        Some((Selection { inputs: claim, split_outputs, ..Selection::default() }, covered))
     }
 
     /// Handles a failed split transaction by scheduling a read of the holdings, after which the split is retried. If
@@ -119,9 +169,9 @@ impl Engine {
         }
     }
 
-    /// Predicts the amounts that the queue's later transactions will pay, excluding its next transaction. A wrong
+    /// Predicts the amounts that the queue's later transactions will pay, after its first `covered_requests`. A wrong
     /// prediction only costs an extra split transaction.
-    fn predict_later_batch_amounts(&self, id: QueueId, asset: AssetType, next_batch_size: usize) -> Vec<Quantity> {
+    fn predict_later_batch_amounts(&self, id: QueueId, asset: AssetType, covered_requests: usize) -> Vec<Quantity> {
         let waiting_requests =
             self.queues.get(&id).into_iter().flat_map(|queue| &queue.waiting_requests).take(LOOKAHEAD_REQUESTS_MAX);
         let amount_of = |needs: &[(AssetType, Quantity)]| match needs {
@@ -129,8 +179,10 @@ impl Engine {
             _ => None,
         };
         if id.1 == QueueKind::Reservations {
-            let reservations =
-                waiting_requests.skip(1).filter_map(PendingRequest::reservation_request).take(SPLIT_OUTPUTS_MAX);
+            let reservations = waiting_requests
+                .skip(covered_requests)
+                .filter_map(PendingRequest::reservation_request)
+                .take(SPLIT_OUTPUTS_MAX);
             return reservations
                 .filter_map(|(reservation, _)| {
                     reservation.funds_per_swap.iter().filter_map(|needs| amount_of(needs)).reduce(saturating_sum)
@@ -139,7 +191,7 @@ impl Engine {
         }
         let mut batches = Vec::<(&PendingRequest, usize, Quantity)>::new();
         for (item, amount) in
-            waiting_requests.skip(next_batch_size).map_while(|item| Some((item, amount_of(&item.required_funds)?)))
+            waiting_requests.skip(covered_requests).map_while(|item| Some((item, amount_of(&item.required_funds)?)))
         {
             let by_inputs = (self.limits.inputs_max / 2).checked_div(item.request.allocations().count());
             let (batch_max, is_full) = (

@@ -46,7 +46,14 @@ impl Engine {
         let needs_asset =
             |id: &QueueId| self.first_request_required_funds(*id).iter().any(|(needed, _)| *needed == asset);
         let needed_by = self.assets_under_maintenance.get(&asset).copied().flatten().filter(needs_asset);
-        self.assets_under_maintenance.remove(&asset);
+        if self
+            .reservation_splits_by_asset
+            .get_mut(&asset)
+            .is_none_or(|splits| splits.pop_front().is_none() || splits.is_empty())
+        {
+            self.reservation_splits_by_asset.remove(&asset);
+            self.assets_under_maintenance.remove(&asset);
+        }
         if matches!(result, AttemptResult::Committed { .. }) {
             if let Some(queue) = needed_by.and_then(|id| self.queues.get_mut(&id)) {
                 queue.last_progress_at = Some(Instant::now());

@@ -187,7 +187,7 @@ impl Engine {
                         self.blocked_multi_asset_queues.insert(id);
                     }
                     if let SelectionFailure::NeedsSplit { asset, amount, request_count: items } = blocked {
-                        self.launch_split(id, asset, amount, items);
+                        self.launch_splits(id, asset, amount, items);
                     } else if let SelectionFailure::NeedsMerge(merge) = blocked {
                         self.launch_maintenance(merge, Some(id));
                     } else {
