@@ -6,6 +6,7 @@ pub(crate) mod route;
 pub(crate) mod grpc;
 pub(crate) mod retry;
 pub(crate) mod endpoint_table;
+pub(crate) mod lookups;
 pub(crate) mod signer;
 pub(crate) mod policy;
 pub(crate) mod client;

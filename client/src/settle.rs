@@ -26,7 +26,6 @@
 mod error;
 mod amount;
 mod settlement;
-mod lookups;
 mod connection;
 mod account;
 mod signing;

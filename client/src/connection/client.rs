@@ -2,6 +2,7 @@
 //! safe.
 
 mod attempts;
+mod bulk_lookups;
 mod reconciliation;
 mod cluster;
 mod cosigned;
@@ -105,6 +106,7 @@ struct ClientInner {
     cluster_cache: Arc<ClusterCache>,
     credentials: Arc<ReadCredentials>,
     policies: Arc<PolicyCache>,
+    cosigned_polls: cosigned::CosignedPolls,
     /// The ledger heads that the client has observed, or `None` unless [`ClientBuilder::sign_observed_head`] is
     /// enabled.
     observed_heads: Option<Arc<ObservedHeads>>,
@@ -352,6 +354,7 @@ impl ClientBuilder {
             policies: Arc::default(),
             observed_heads: self.signs_observed_head.then(Arc::default),
             clock: self.clock,
+            cosigned_polls: cosigned::CosignedPolls::default(),
             latest_log_time_ms: AtomicU64::new(0),
             clock_skew_ms: AtomicU64::new(0),
             cross_checks_clock_skew: self.cross_checks_clock_skew,
@@ -429,6 +432,7 @@ impl Client {
             first_contact_timeout: parent.first_contact_timeout,
             has_received_response: AtomicBool::new(false),
             clock: Arc::clone(&parent.clock),
+            cosigned_polls: cosigned::CosignedPolls::default(),
             latest_log_time_ms: AtomicU64::new(0),
             clock_skew_ms: AtomicU64::new(0),
             cross_checks_clock_skew: false,

@@ -13,11 +13,11 @@ use proto::convert::Balances;
 use seams::sync::Mutex;
 
 use super::connection::TIMEOUT_MAX;
-use super::lookups::CoalescedLookups;
 use super::reference_queue::ReferenceQueues;
 use super::signing::SignerWithTimeout;
 use super::swaps::OpenSwaps;
 use super::{Error, Ledger, to_log_time};
+use crate::connection::lookups::CoalescedLookups;
 use crate::funding::strategy::{self, AssetScope, OpenFault, RefreshMode, StrategyOptions, StrategyOwner, Swapper};
 use crate::{Client, Signer};
 
@@ -53,8 +53,9 @@ pub(super) struct AccountState {
     /// The number of upcoming writes that check the ledger for their reference before submitting. The counter is raised
     /// after a duplicate write, because more duplicates are then likely.
     pub(super) writes_left_to_check_for_duplicates: AtomicU32,
-    pub(super) reference_lookups: CoalescedLookups<(Party, SettlementReference), ReferenceStatus>,
-    pub(super) balance_lookups: CoalescedLookups<Option<AssetType>, Balances>,
+    pub(super) reference_lookups: CoalescedLookups<(Party, SettlementReference), ReferenceStatus, Error>,
+    pub(super) proposal_lookups: CoalescedLookups<ledger::TermsId, Option<proto::convert::Proposal>, Error>,
+    pub(super) balance_lookups: CoalescedLookups<Option<AssetType>, Balances, Error>,
 }
 
 impl Account {
@@ -140,6 +141,7 @@ impl Account {
             opened_at,
             writes_left_to_check_for_duplicates: expected_repeats,
             reference_lookups,
+            proposal_lookups: CoalescedLookups::default(),
             balance_lookups,
         };
         Ok(Self { state: Arc::new(state), timeout, not_after: None })

@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::account::AccountState;
-use super::lookups::CoalescedLookups;
 use super::settlement::to_system_time;
 use super::{Account, Asset, Error, ErrorKind};
+use crate::connection::lookups::CoalescedLookups;
 use crate::funding::strategy::StrategyConfig;
 use crate::testkit::LocalLedger;
 use crate::{
@@ -48,7 +48,7 @@ pub(super) struct Connection {
     /// A cache of assets. An asset is cached only once its issuer has set its name and decimals, which then never
     /// change.
     asset_cache: Mutex<BTreeMap<AssetType, Asset>>,
-    asset_lookups: CoalescedLookups<AssetType, Asset>,
+    asset_lookups: CoalescedLookups<AssetType, Asset, Error>,
     accounts: Mutex<Vec<Weak<AccountState>>>,
     restore_check: Mutex<RestoreCheck>,
     pub(super) is_closed: watch::Sender<bool>,
@@ -426,7 +426,8 @@ impl Ledger {
         let mut assets = self.resolve_ids_from_asset_cache(&mut ids);
         if !ids.is_empty() {
             let ledger = self.clone();
-            let found = self.0.asset_lookups.get_all(ids.clone(), move |ids| ledger.read_assets(ids)).await?;
+            let found =
+                self.0.asset_lookups.get_all(ids.clone(), Duration::ZERO, move |ids| ledger.read_assets(ids)).await?;
             assets.extend(ids.into_iter().map(|id| (id, found[&id].clone())));
         }
         Ok(assets)

@@ -296,6 +296,12 @@ impl From<Problem> for Error {
     }
 }
 
+impl crate::connection::lookups::LookupError for Error {
+    fn runtime_stopped() -> Self {
+        Self::connection_closed().with_transient(true)
+    }
+}
+
 impl From<KeyFault> for Error {
     fn from(fault: KeyFault) -> Self {
         Self::invalid_argument(fault)

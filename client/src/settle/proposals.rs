@@ -120,7 +120,10 @@ impl Account {
             );
             Error::with_code(ErrorKind::Rejected, (420, "NotProposed"), message)
         };
-        let read = |terms| async move { self.client().proposal(&terms, Consistency::Linearizable).await };
+        let read = |terms| {
+            let client = self.client().clone();
+            self.state.proposal_lookups.get(terms, |all| async move { Ok(client.open_proposals(&all).await?) })
+        };
         let (terms, prefetched) =
             join(self.resolve_terms_id(proposer, name), OptionFuture::from(expected_terms.map(read))).await;
         let terms = terms?.ok_or_else(not_proposed_error)?;

@@ -342,18 +342,7 @@ impl LedgerApi for LocalNode {
         self.respond(|inner| {
             inner.check_consistency(request.consistency.as_ref())?;
             check_credentials(inner, &request.passes)?;
-            let transaction = convert::identifier("transaction", &request.transaction)?;
-            let state = inner.state();
-            let record_and_batch = state.outcome_record(&transaction);
-            let body =
-                state.encoded_transaction(&transaction).filter(|_| request.with_body && record_and_batch.is_some());
-            Ok((&TransactionStatus {
-                sequenced: record_and_batch,
-                body,
-                head: state.head(),
-                forgotten_until: state.pruning_cutoff_time(),
-            })
-                .into())
+            transaction_status(inner, &request.transaction, request.with_body)
         })
     }
 
@@ -429,24 +418,19 @@ impl LedgerApi for LocalNode {
     ) -> BoxFuture<'static, Result<wire::ListProposalsResponse, Problem>> {
         self.respond(|inner| {
             inner.check_consistency(request.consistency.as_ref())?;
+            if !request.terms.is_empty() {
+                return proposals_for_terms(inner, &request.terms);
+            }
             let state = inner.state();
-            let (mut settled_by, mut refund) = (None, None);
-            let (proposals, has_more) = if request.terms.is_empty() {
-                let party = convert::identifier("party", &request.party)?;
-                let after = match request.after.as_ref() {
-                    [] => None,
-                    bytes => Some(convert::identifier("after", bytes)?),
-                };
-                let limit = page_size(request.limit, PROPOSALS_PER_PAGE_MAX);
-                state.open_proposals_page(after, limit, |terms| terms.names(&party))
-            } else {
-                let terms_id: TermsId = convert::identifier("terms", &request.terms)?;
-                settled_by = state.settling_transactions_by_terms.get(&terms_id).copied();
-                refund = state.refunds_by_terms.get(&terms_id).copied();
-                state.open_proposals_page(None, 1, |terms| terms.id() == terms_id)
+            let party = convert::identifier("party", &request.party)?;
+            let after = match request.after.as_ref() {
+                [] => None,
+                bytes => Some(convert::identifier("after", bytes)?),
             };
+            let limit = page_size(request.limit, PROPOSALS_PER_PAGE_MAX);
+            let (proposals, has_more) = state.open_proposals_page(after, limit, |terms| terms.names(&party));
             let next = proposals.last().filter(|_| has_more).map(|last| last.terms.id());
-            Ok((&Proposals { proposals, head: state.head(), next, settled_by, refund }).into())
+            Ok((&Proposals { proposals, head: state.head(), next, settled_by: None, refund: None }).into())
         })
     }
 
@@ -507,7 +491,15 @@ impl LedgerApi for LocalNode {
             let status = |named| {
                 convert::reference(named).map(|(party, it)| (&inner.state().reference_status(&party, &it)).into())
             };
-            Ok(wire::ReferenceStatuses { statuses: request.references.iter().map(status).collect::<Result<_, _>>()? })
+            let transaction = |id: &Bytes| {
+                check_credentials(inner, &request.passes)?;
+                transaction_status(inner, id, false)
+            };
+            Ok(wire::ReferenceStatuses {
+                statuses: request.references.iter().map(status).collect::<Result<_, _>>()?,
+                transactions: request.transactions.iter().map(transaction).collect::<Result<_, _>>()?,
+                terms: request.terms.iter().map(|id| proposals_for_terms(inner, id)).collect::<Result<_, _>>()?,
+            })
         })
     }
 
@@ -720,4 +712,28 @@ fn watch_batches<T: Send + 'static>(
         Ok(messages.next().await.transpose()?.map(|message| (message, messages)))
     });
     Ok(until_error.take_until(disconnect_signal).boxed())
+}
+
+fn transaction_status(
+    inner: &LocalLedgerInner,
+    id: &[u8],
+    with_body: bool,
+) -> Result<wire::TransactionStatus, Problem> {
+    let transaction = convert::identifier("transaction", id)?;
+    let state = inner.state();
+    let sequenced = state.outcome_record(&transaction);
+    let body = state.encoded_transaction(&transaction).filter(|_| with_body && sequenced.is_some());
+    Ok(
+        (&TransactionStatus { sequenced, body, head: state.head(), forgotten_until: state.pruning_cutoff_time() })
+            .into(),
+    )
+}
+
+fn proposals_for_terms(inner: &LocalLedgerInner, id: &[u8]) -> Result<wire::ListProposalsResponse, Problem> {
+    let id: TermsId = convert::identifier("terms", id)?;
+    let state = inner.state();
+    let (proposals, _) = state.open_proposals_page(None, 1, |terms| terms.id() == id);
+    let settled_by = state.settling_transactions_by_terms.get(&id).copied();
+    let refund = state.refunds_by_terms.get(&id).copied();
+    Ok((&Proposals { proposals, head: state.head(), next: None, settled_by, refund }).into())
 }

@@ -9,6 +9,7 @@ use client::testkit::{DEFAULT_SUPPORTED_METHODS, Interceptor, LocalLedger, Local
 use client::{BatchStream, Key, LedgerApi};
 use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, TryFutureExt};
+use proto::wire;
 use seams::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -241,4 +242,61 @@ async fn one_subscription_serves_ten_thousand_accounts() {
     };
     let subscriptions = fixture.measure(read).await.requests.iter().filter(|it| it.starts_with("watch")).count();
     assert_eq!((waiting.len(), subscriptions), (0, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_swaps_share_their_polls_and_split_funds_concurrently() {
+    let fixture = &CostFixture::open().await;
+    let swaps = |burst: u32| {
+        futures::future::join_all((0..500).map(move |it| async move { fixture.swap(&format!("S-{burst}-{it}")).await }))
+    };
+    // The first burst divides each party's single position into shards.
+    swaps(1).await;
+    let cost = fixture.measure(swaps(2)).await;
+    assert!(cost.requests.len() <= 100, "{} requests", cost.requests.len());
+    // Expect a lookup, a round of splits for each party, a split for the last few swaps, and the commit. Each party needs
+    // four splits, so one at a time would take at least seven round trips.
+    assert!(cost.round_trip_count <= 5, "{} round trips", cost.round_trip_count);
+    assert_eq!(fixture.bob.balance(&fixture.usd).await.unwrap().total(), &fixture.usd.amount("10010").unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_acceptances_share_their_reads() {
+    let fixture = &CostFixture::open().await;
+    let references: Vec<_> = (0..500).map(|number| format!("T-{number}")).collect();
+    try_join_all(references.iter().map(|it| fixture.alice.propose(it, &fixture.purchase))).await.unwrap();
+    let acceptances = try_join_all(references.iter().map(|it| fixture.bob.accept(it, &fixture.sale)));
+    let cost = fixture.measure(async { acceptances.await.unwrap() }).await;
+    assert!(cost.requests.len() <= 100, "{} requests", cost.requests.len());
+}
+
+/// A node of release 0.5.0, which looks up only references in bulk.
+#[derive(Debug)]
+struct EarlierNode(Arc<LocalNode>);
+
+impl Interceptor for EarlierNode {
+    fn intercept<T: Send + 'static>(&self, _method: &'static str, call: impl NodeCall<T>) -> ResponseFuture<T> {
+        call(&*self.0)
+    }
+
+    fn get_references(&self, request: wire::GetReferencesRequest) -> ResponseFuture<wire::ReferenceStatuses> {
+        self.0.get_references(wire::GetReferencesRequest { transactions: Vec::new(), terms: Vec::new(), ..request })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_trades_settle_through_a_node_without_bulk_lookups() {
+    let mut fixture = CostFixture::open().await;
+    let node = EarlierNode(fixture.local_ledger.node()).into_node();
+    let builder = Ledger::builder("costs").client(|client| client.node(node).clock(fixture.local_ledger.clock()));
+    fixture.bob = builder.connect().await.unwrap().account(key(2)).await.unwrap();
+    let fixture = &fixture;
+    let trade = async |number: u32| {
+        let reference = format!("T-{number}");
+        fixture.alice.propose(&reference, &fixture.purchase).await.unwrap();
+        fixture.bob.accept(&reference, &fixture.sale).await.unwrap();
+        fixture.swap(&format!("S-{number}")).await;
+    };
+    futures::future::join_all((0..10).map(trade)).await;
+    assert_eq!(fixture.bob.balance(&fixture.usd).await.unwrap().total(), &fixture.usd.amount("210").unwrap());
 }

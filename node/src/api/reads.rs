@@ -15,7 +15,7 @@ use state::{HoldingsCursor, LogConsistencyProof, OpenProposal, PROPOSALS_MAX};
 
 use tokio::time::{Instant, sleep};
 
-use super::visible::VisibleTerms;
+use super::visible::{VisibleLedger, VisibleTerms};
 use super::{Api, READ_TIMEOUT, ReaderIdentity, faults};
 use crate::replica::{self, FreshnessFault};
 
@@ -68,17 +68,7 @@ impl Api {
         with_body: bool,
     ) -> Result<TransactionStatus, Problem> {
         self.await_freshness(consistency).await?;
-        self.read_visible_ledger(reader, move |state| {
-            // Read the head first. A transaction found afterwards may be in a newer batch, and is then omitted from the
-            // response.
-            let head = state.head();
-            let found = state.transaction(&id, with_body)?.filter(|found| found.batch <= head.batch);
-            let (sequenced, body) = found.map_or((None, None), |found| (Some((found.record, found.batch)), found.body));
-            // Read the pruning boundary after the lookup, because a transaction that was not found may just have been
-            // pruned.
-            Ok(TransactionStatus { sequenced, body, head, forgotten_until: state.history_pruned_until() })
-        })
-        .await
+        self.read_visible_ledger(reader, move |state| transaction_status(state, &id, with_body)).await
     }
 
     /// Returns the error for a transaction that is not in the log or has been pruned.
@@ -200,15 +190,7 @@ impl Api {
         consistency: Consistency,
     ) -> Result<Proposals, Problem> {
         self.await_freshness(consistency).await?;
-        let (VisibleTerms { open_proposal: found, settled_by, refund }, head) =
-            self.read_visible_ledger(reader, move |state| Ok((state.terms_status(&terms)?, state.head()))).await?;
-        Ok(Proposals {
-            proposals: found.into_iter().map(to_client_proposal).collect(),
-            head,
-            next: None,
-            settled_by,
-            refund,
-        })
+        self.read_visible_ledger(reader, move |state| proposals_for_terms(state, &terms)).await
     }
 
     /// Returns the event that a party's reference identifies, and the head after the event's batch.
@@ -276,6 +258,25 @@ impl Api {
     pub async fn settled_terms(&self, reader: &ReaderIdentity, terms: TermsId) -> Result<Option<Terms>, Problem> {
         self.read_visible_ledger(reader, move |state| state.settled_terms(&terms)).await
     }
+}
+
+pub(super) fn transaction_status(
+    state: &VisibleLedger<'_>,
+    id: &TransactionId,
+    with_body: bool,
+) -> Result<TransactionStatus, Problem> {
+    // Read the head first. A transaction found afterwards may be in a newer batch, and is then omitted from the response.
+    let head = state.head();
+    let found = state.transaction(id, with_body)?.filter(|found| found.batch <= head.batch);
+    let (sequenced, body) = found.map_or((None, None), |found| (Some((found.record, found.batch)), found.body));
+    // Read the pruning boundary after the lookup, because a transaction that was not found may just have been pruned.
+    Ok(TransactionStatus { sequenced, body, head, forgotten_until: state.history_pruned_until() })
+}
+
+pub(super) fn proposals_for_terms(state: &VisibleLedger<'_>, terms: &TermsId) -> Result<Proposals, Problem> {
+    let VisibleTerms { open_proposal, settled_by, refund } = state.terms_status(terms)?;
+    let proposals = open_proposal.into_iter().map(to_client_proposal).collect();
+    Ok(Proposals { proposals, head: state.head(), next: None, settled_by, refund })
 }
 
 fn to_client_proposal(open: OpenProposal) -> Proposal {

@@ -1,10 +1,11 @@
-//! Linearizable reads that applications use for reconciliation: balances, log positions and bulk reference lookups.
+//! Linearizable reads that applications use for reconciliation: balances, log positions and bulk lookups.
 
-use ledger::LogTime;
+use ledger::{LogTime, TermsId, TransactionId};
 use proto::convert::{self, Balances, Consistency, REFERENCES_PER_LOOKUP_MAX};
 use proto::{Problem, ProblemKind, wire};
 use state::BalanceScan;
 
+use super::reads::{proposals_for_terms, transaction_status};
 use super::{Api, ReaderIdentity};
 
 /// The maximum number of assets in one response, which limits its size to about a megabyte.
@@ -49,20 +50,33 @@ impl Api {
         .await
     }
 
-    pub(crate) async fn reference_statuses(
+    /// Looks up many references, transactions and terms with one linearizable read.
+    pub(crate) async fn look_up_in_bulk(
         &self,
         reader: &ReaderIdentity,
-        references: &[wire::PartyReference],
+        request: &wire::GetReferencesRequest,
     ) -> Result<wire::ReferenceStatuses, Problem> {
-        if references.len() > REFERENCES_PER_LOOKUP_MAX {
+        if request.references.len() + request.transactions.len() + request.terms.len() > REFERENCES_PER_LOOKUP_MAX {
             return Err(Problem::bad_request(
                 "references",
                 format!("has more than {REFERENCES_PER_LOOKUP_MAX} elements: split the request"),
             ));
         }
-        let references: Vec<_> = references.iter().map(convert::reference).collect::<Result<_, _>>()?;
+        let references: Vec<_> = request.references.iter().map(convert::reference).collect::<Result<_, _>>()?;
+        let transactions: Vec<TransactionId> =
+            request.transactions.iter().map(|id| convert::identifier("transactions", id)).collect::<Result<_, _>>()?;
+        let terms: Vec<TermsId> =
+            request.terms.iter().map(|id| convert::identifier("terms", id)).collect::<Result<_, _>>()?;
         self.await_freshness(Consistency::Linearizable).await?;
-        let statuses = self.read_visible_ledger(reader, move |state| state.reference_statuses(&references)).await?;
-        Ok(wire::ReferenceStatuses { statuses: statuses.iter().map(Into::into).collect() })
+        self.read_visible_ledger(reader, move |state| {
+            let transactions = transactions.iter().map(|id| Ok((&transaction_status(state, id, false)?).into()));
+            let terms = terms.iter().map(|id| Ok((&proposals_for_terms(state, id)?).into()));
+            Ok(wire::ReferenceStatuses {
+                statuses: state.reference_statuses(&references)?.iter().map(Into::into).collect(),
+                transactions: transactions.collect::<Result<_, Problem>>()?,
+                terms: terms.collect::<Result<_, Problem>>()?,
+            })
+        })
+        .await
     }
 }

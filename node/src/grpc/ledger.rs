@@ -275,7 +275,7 @@ impl Ledger for LedgerService {
         request: Request<wire::GetReferencesRequest>,
     ) -> Result<Response<wire::ReferenceStatuses>, Status> {
         let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
-        Ok(Response::new(self.api.reference_statuses(&reader, &request.get_ref().references).await?))
+        Ok(Response::new(self.api.look_up_in_bulk(&reader, request.get_ref()).await?))
     }
 
     async fn find_reference(

@@ -1,13 +1,10 @@
-//! Linearizable reads for reconciliation: balances, log positions and bulk reference lookups.
+//! Linearizable reads for reconciliation: balances and log positions.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use ledger::reference_retention::ReferenceStatus;
-use ledger::{AssetType, LogTime, Party, SettlementReference};
-use proto::convert::{self, Balances, Consistency, LogPosition, REFERENCES_PER_LOOKUP_MAX};
+use ledger::{AssetType, LogTime, Party};
+use proto::convert::{self, Balances, LogPosition};
 use proto::wire::find_position_request::After;
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
@@ -17,9 +14,6 @@ use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
 use crate::connection::holdings::snapshot;
 use crate::transaction::outputs::sum_outputs;
-
-/// The maximum number of pages of references that one lookup requests concurrently.
-const CONCURRENT_PAGES_MAX: usize = 16;
 
 impl Client {
     /// Returns an owner's balance of `asset`, or of all assets if `asset` is `None`. Funds in allocations that have
@@ -57,46 +51,6 @@ impl Client {
             LogPosition::try_from(&response).map_err(|fault| invalid_response(&fault))
         };
         self.call_and_observe_head(attempt, |position| &position.newest_head).await.map_err(with_upgrade_hint)
-    }
-
-    /// Returns the status of each reference, in input order. There is no limit on the number of references.
-    #[compiled_once]
-    pub(crate) async fn reference_statuses(
-        &self,
-        references: &[(Party, SettlementReference)],
-    ) -> Result<Vec<ReferenceStatus>, Problem> {
-        let pages: Vec<_> =
-            references.chunks(REFERENCES_PER_LOOKUP_MAX).map(|page| self.fetch_reference_page(page).boxed()).collect();
-        stream::iter(pages).buffered(CONCURRENT_PAGES_MAX).try_concat().await
-    }
-
-    async fn fetch_reference_page(
-        &self,
-        page: &[(Party, SettlementReference)],
-    ) -> Result<Vec<ReferenceStatus>, Problem> {
-        let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let (credentials, references) = (
-                self.encoded_credentials(CredentialSelection::All).await?,
-                page.iter().map(convert::party_reference_to_wire).collect(),
-            );
-            let response = node.get_references(wire::GetReferencesRequest { references, passes: credentials }).await?;
-            let statuses: Result<Vec<_>, _> = response.statuses.iter().map(ReferenceStatus::try_from).collect();
-            let statuses = statuses.map_err(|fault| invalid_response(&fault))?;
-            let is_requested = statuses.len() == page.len()
-                && statuses.iter().zip(page).all(|(status, (party, reference))| {
-                    status.found.iter().all(|(event, _)| event.has_reference(party, reference))
-                });
-            is_requested
-                .then_some(statuses)
-                .ok_or_else(|| Problem::new(ProblemKind::DoubtfulAnswer, "the response is about other references"))
-        };
-        if page.len() > 1 {
-            match self.call_and_observe_head(attempt, |statuses| &statuses[statuses.len() - 1].head).await {
-                Err(problem) if problem.kind == ProblemKind::Unsupported => {}
-                statuses => return statuses,
-            }
-        }
-        try_join_all(page.iter().map(|(party, it)| self.reference_status(party, it, Consistency::Linearizable))).await
     }
 }
 

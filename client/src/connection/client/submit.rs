@@ -167,6 +167,15 @@ impl Client {
             }
             Err((problem, _)) => return unknown_outcome(problem),
         };
+        self.outcome_from_status(token, status)
+    }
+
+    /// Derives a transaction's outcome from its status. Returns `None` if the transaction can still be sequenced.
+    pub(super) fn outcome_from_status(
+        &self,
+        token: &Unresolved,
+        status: proto::convert::TransactionStatus,
+    ) -> Option<Outcome> {
         if let Some((record, batch)) = status.sequenced {
             let outcome = Outcome::from_decision(Decision::Sequenced { record, batch }, || token.clone());
             if let Some(member) = token.encoded_transactions.get(token.transaction_index()) {
@@ -176,7 +185,7 @@ impl Client {
         }
         if token.valid_until() <= status.forgotten_until {
             let message = "the transaction expired before the retained history begins, so any outcome has been pruned";
-            return unknown_outcome(Problem::new(ProblemKind::PositionUnavailable, message));
+            return Some(Outcome::unknown(token.clone(), Problem::new(ProblemKind::PositionUnavailable, message)));
         }
         let log_time = status.head.log_time;
         (log_time >= token.valid_until())

@@ -104,9 +104,16 @@ pub(super) fn request(venue: &Venue, method: &str, variant: &str, credentials: V
         "GetBalances" => {
             wire::GetBalancesRequest { owner: party, passes: credentials, ..Default::default() }.encode_to_vec()
         }
+        "GetReferences" if variant == "by terms" => {
+            wire::GetReferencesRequest { terms: vec![terms], passes: credentials, ..Default::default() }.encode_to_vec()
+        }
+        "GetReferences" if variant == "by transaction" => {
+            wire::GetReferencesRequest { transactions: vec![transaction], passes: credentials, ..Default::default() }
+                .encode_to_vec()
+        }
         "GetReferences" => {
             let references = vec![wire::PartyReference { party, reference: "MARK-OPEN".to_owned() }];
-            wire::GetReferencesRequest { references, passes: credentials }.encode_to_vec()
+            wire::GetReferencesRequest { references, passes: credentials, ..Default::default() }.encode_to_vec()
         }
         "WatchEvents" | "WatchChanges" => {
             wire::WatchEventsRequest { from_batch: batch, parties, with_unattributed: true, passes: credentials }

@@ -3,30 +3,42 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use proto::{Problem, ProblemKind};
 use seams::sync::Mutex;
 use tokio::sync::Semaphore;
-
-use super::Error;
 
 /// The maximum number of concurrent reads of one kind. Further calls wait, and share the next read.
 const IN_FLIGHT_READS_MAX: usize = 4;
 
-type UnsentRead<K, V> = (BTreeSet<K>, SharedResults<K, V>);
-type SharedResults<K, V> = Shared<BoxFuture<'static, Result<Arc<BTreeMap<K, V>>, Error>>>;
-
-#[derive(Debug)]
-pub(super) struct CoalescedLookups<K, V>(Arc<LookupQueue<K, V>>);
-
-#[derive(Debug)]
-struct LookupQueue<K, V> {
-    in_flight_permits: Semaphore,
-    unsent_read: Mutex<Option<UnsentRead<K, V>>>,
+/// The error type of a shared read.
+pub(crate) trait LookupError: Clone + Send + Sync + 'static {
+    /// The error for a read whose runtime has stopped.
+    fn runtime_stopped() -> Self;
 }
 
-impl<K, V> Default for CoalescedLookups<K, V> {
+impl LookupError for Problem {
+    fn runtime_stopped() -> Self {
+        Self::new(ProblemKind::Cancelled, "the read was cancelled")
+    }
+}
+
+type UnsentRead<K, V, E> = (BTreeSet<K>, SharedResults<K, V, E>);
+type SharedResults<K, V, E> = Shared<BoxFuture<'static, Result<Arc<BTreeMap<K, V>>, E>>>;
+
+#[derive(Debug)]
+pub(crate) struct CoalescedLookups<K, V, E>(Arc<LookupQueue<K, V, E>>);
+
+#[derive(Debug)]
+struct LookupQueue<K, V, E> {
+    in_flight_permits: Semaphore,
+    unsent_read: Mutex<Option<UnsentRead<K, V, E>>>,
+}
+
+impl<K, V, E> Default for CoalescedLookups<K, V, E> {
     fn default() -> Self {
         Self(Arc::new(LookupQueue {
             in_flight_permits: Semaphore::new(IN_FLIGHT_READS_MAX),
@@ -35,24 +47,28 @@ impl<K, V> Default for CoalescedLookups<K, V> {
     }
 }
 
-impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> CoalescedLookups<K, V> {
+impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: LookupError>
+    CoalescedLookups<K, V, E>
+{
     /// Looks up `key` as part of a shared read. `read` must return one value for each key that it is given, in the same
     /// order.
-    pub(super) async fn get<F>(&self, key: K, read: impl FnOnce(Vec<K>) -> F + Send + 'static) -> Result<V, Error>
+    pub(crate) async fn get<F>(&self, key: K, read: impl FnOnce(Vec<K>) -> F + Send + 'static) -> Result<V, E>
     where
-        F: Future<Output = Result<Vec<V>, Error>> + Send + 'static,
+        F: Future<Output = Result<Vec<V>, E>> + Send + 'static,
     {
-        Ok(self.get_all([key.clone()], read).await?[&key].clone())
+        Ok(self.get_all([key.clone()], Duration::ZERO, read).await?[&key].clone())
     }
 
     /// Adds `keys` to the next shared read. The resulting map also contains the keys that concurrent calls requested.
-    pub(super) fn get_all<F>(
+    /// If this call starts the read, the read waits for `gathering_time` so that more calls can join it.
+    pub(crate) fn get_all<F>(
         &self,
         keys: impl IntoIterator<Item = K>,
+        gathering_time: Duration,
         read: impl FnOnce(Vec<K>) -> F + Send + 'static,
-    ) -> SharedResults<K, V>
+    ) -> SharedResults<K, V, E>
     where
-        F: Future<Output = Result<Vec<V>, Error>> + Send + 'static,
+        F: Future<Output = Result<Vec<V>, E>> + Send + 'static,
     {
         let mut unsent_read = self.0.unsent_read.lock();
         // Discard the queued read if it has already failed, which happens when the runtime that spawned it stops before
@@ -62,6 +78,9 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
             let queue = Arc::clone(&self.0);
             // spawn the read, so that no call depends on another call being polled
             let task = seams::tasks::spawn(async move {
+                if !gathering_time.is_zero() {
+                    tokio::time::sleep(gathering_time).await;
+                }
                 let _permit = queue.in_flight_permits.acquire().await;
                 // yield, so that other calls that are ready to run can join this read
                 tokio::task::yield_now().await;
@@ -71,11 +90,7 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> C
             });
             (
                 BTreeSet::new(),
-                task.map(|result| {
-                    result.unwrap_or_else(|_stopped| Err(Error::connection_closed().with_transient(true)))
-                })
-                .boxed()
-                .shared(),
+                task.map(|result| result.unwrap_or_else(|_stopped| Err(E::runtime_stopped()))).boxed().shared(),
             )
         });
         requested_keys.extend(keys);
