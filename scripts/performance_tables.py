@@ -48,22 +48,16 @@ def stage_micros(minutes: list[Report], stage: str) -> float:
     return 1e6 * seconds / transactions
 
 
-def sustained(report: Report) -> None:
-    sizes = [(f"largest {key}", max(report[key].values())) for key in ["rss_peak_bytes", "disk_bytes"]]
-    table("Sustained throughput", ["Measure", "Result"], [*report["sustained"].items(), *sizes])
-    first, last = report["stages"][:1], report["stages"][-3:]
-    stages = {stage for minute in first + last for times in minute["processes"].values() for stage in times}
-    rows = ([it, stage_micros(first, it), stage_micros(last, it)] for it in sorted(stages))
-    table("CPU time by stage, µs per transaction", ["Stage", "First minute", "Last three minutes"], rows)
+def stages(report: Report) -> None:
+    minutes = report["stages"]
+    names = {stage for minute in minutes for times in minute["processes"].values() for stage in times}
+    rows = ([name, stage_micros(minutes, name)] for name in sorted(names))
+    table("CPU time of a node by stage", ["Stage", "µs per transaction"], rows)
 
 
 def endurance(report: Report) -> None:
-    totals = [(key, report[key]) for key in ["filled_bytes", "filled_settlements", "peak", "rate"]]
-    table("Maintenance", ["Measure", "Result"], totals + [(it["what"], it["measured"]) for it in report["bars"]])
-    periods = [("control", report["control_latency_ms"]), *enumerate(report["latency_ms"], 1)]
-    if report.get("readers"):
-        periods += [(f"readers {number}", it) for number, it in enumerate(report["readers"]["latency_ms"], 1)]
-    table("Latency", ["Period", "p50, ms", "p99, ms"], ([name, it["p50"], it["p99"]] for name, it in periods))
+    keys = ["filled_bytes", "filled_settlements", "peak", "rate", "settlements", "pushed_back", "longest_pause_seconds"]
+    table("Soak run", ["Measure", "Result"], ((key, report[key]) for key in keys))
     rows = ([it["what"], it["at"], it["seconds"], it["bytes"] / 1e6] for it in report["operations"])
     table("Operations", ["Operation", "Start, s", "Duration, s", "MB"], rows)
 
@@ -110,14 +104,13 @@ def draw_latency(reports: list[Report], file: Path) -> None:
 
 def main(directory: Path) -> None:
     print(f"# {(directory / 'build.txt').read_text().strip()}")
-    for name in ["latency", "configuration", "batches", "validators", "sites", "sustained"]:
+    for name in ["latency", "configuration", "batches", "sites"]:
         columns = ["Options", "Settlements/s", "p50, ms", "p99, ms", "Could not start"]
         table(name.title(), columns, map(load_row, series(directory, name)))
-    columns = ["Options", "Each node", "Validators", "Prover", "Clients", "Median time to a proof, ms"]
+    columns = ["Options", "Each node", "Validators", "Provers", "Clients", "Median time to a proof, ms"]
     table("Busy cores", columns, map(capacity_row, series(directory, "capacity")))
     printers: dict[str, Callable[[Report], None]] = {"synchrony": figures, "model": figures, "strategies": figures}
-    printers |= {it.__name__: it for it in [sustained, endurance, patterns, failover, block]}
-    printers |= {f"endurance-{variant}": endurance for variant in ["small", "light", "disk", "memory"]}
+    printers |= {it.__name__: it for it in [stages, endurance, patterns, failover, block]}
     for name, printer in printers.items():
         if (file := directory / f"{name}.json").exists():
             printer(json.loads(file.read_text()))

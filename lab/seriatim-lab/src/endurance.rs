@@ -1,12 +1,9 @@
-//! The endurance benchmark: measures whether a large ledger performs like an empty one under sustained load and routine
-//! maintenance.
+//! The endurance benchmark: a soak run that performs routine maintenance on a large ledger under load.
 
 mod operations;
-mod readers;
 mod report;
 
 use std::convert::Infallible;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,22 +12,18 @@ use anyhow::Context;
 use bench::load::{ArrivalModel, run_trading};
 use bench::meter::Meter;
 use bench::processes::{MonitoredProcess, cpu_seconds_and_resident_bytes, disk_bytes};
-use bench::report::{LatencyPercentiles, Report, truncate_to_u64, u64_to_f64};
+use bench::report::{Report, truncate_to_u64, u64_to_f64};
 use bench::schedule::ArrivalSchedule;
 use bench::trade::{TradeOptions, TradingSummary, TradingWorkload, TransactionsPerSettlement};
 use client::Client;
 use launcher::{LocalCluster, LocalClusterOptions};
-use ledger::TransactionId;
 use seriatim::cli::bench::load::pairs_for_rate;
 use seriatim::cli::{progress, random_run_id};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use operations::MaintenanceOperation;
 use operations::{await_proofs, ledger_bytes};
-pub(crate) use readers::ReadLoadOptions;
-use readers::{ReaderReport, ReaderTasks};
 use report::{EnduranceReport, ResourceSample};
 
 /// The default offered load, as a fraction of the measured peak throughput.
@@ -48,12 +41,6 @@ pub(crate) struct EndurancePlan {
     pub(crate) duration: Duration,
     /// The offered load in settlements per second; `None` uses `PEAK_LOAD_FRACTION` of the peak throughput.
     pub(crate) rate: Option<u32>,
-    /// The maintenance operations to skip.
-    pub(crate) skipped_operations: Vec<MaintenanceOperation>,
-    /// The duration of the control run on an empty ledger. `None` means a fifth of the main run, at most two minutes.
-    /// Zero skips the control run.
-    pub(crate) control_duration: Option<Duration>,
-    pub(crate) readers: ReadLoadOptions,
 }
 
 impl EndurancePlan {
@@ -68,11 +55,8 @@ impl EndurancePlan {
     }
 }
 
-/// Starts a cluster, by default in a temporary directory, and connects its clients.
-async fn start_cluster(
-    plan: &EndurancePlan,
-    directory: Option<PathBuf>,
-) -> anyhow::Result<(LocalCluster, Vec<Client>)> {
+/// Starts a cluster in a temporary directory, and connects its clients.
+async fn start_cluster(plan: &EndurancePlan) -> anyhow::Result<(LocalCluster, Vec<Client>)> {
     let options = LocalClusterOptions {
         node_count: 3,
         validator_count: 1,
@@ -80,7 +64,7 @@ async fn start_cluster(
         ledger_name: "endurance".to_owned(),
         uses_tls: false,
         prefers_default_ports: false,
-        directory,
+        directory: None,
     };
     let cluster = LocalCluster::start(&options).await?;
     let validity = (plan.history_retention() * 4 / 5).min(Duration::from_secs(120));
@@ -90,7 +74,7 @@ async fn start_cluster(
 }
 
 pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport> {
-    let (mut cluster, clients) = start_cluster(plan, None).await?;
+    let (mut cluster, clients) = start_cluster(plan).await?;
     let mut report = EnduranceReport {
         seconds: plan.duration.as_secs(),
         period_seconds: plan.latency_period().as_secs(),
@@ -99,10 +83,8 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
 
     let bar = progress::new_bar("Filling the ledger", "bytes");
     bar.set_length(plan.initial_ledger_bytes);
-    let mut history = Vec::new();
     while report.filled_bytes < plan.initial_ledger_bytes {
-        let (meter, transactions) = run_closed_loop(&clients, 32, 200, FILL_STEP_DURATION).await?;
-        history.extend(transactions);
+        let meter = run_closed_loop(&clients, 32, 200, FILL_STEP_DURATION).await?;
         report.filled_settlements += meter.settlement_count.load(Ordering::Relaxed);
         report.filled_bytes = ledger_bytes(&cluster, 0);
         bar.set_position(report.filled_bytes);
@@ -114,7 +96,7 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
         rate
     } else {
         eprintln!("Measuring the peak");
-        let seconds = run_closed_loop(&clients, 2_048, 1, plan.latency_period()).await?.0.timeline();
+        let seconds = run_closed_loop(&clients, 2_048, 1, plan.latency_period()).await?.timeline();
         let peak =
             u64_to_f64(seconds.iter().map(|second| second.settlements).sum()) / plan.latency_period().as_secs_f64();
         report.peak = Some(peak);
@@ -122,67 +104,13 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
         u32::try_from(truncate_to_u64(peak * PEAK_LOAD_FRACTION))?
     };
 
-    if !plan.readers.duration.is_zero() {
-        let with_readers = run_with_readers(&cluster, &clients, plan, report.rate, history).await;
-        report.readers = Some(with_readers.context("the load with readers")?);
-    }
     run_maintenance_under_load(&mut cluster, &clients, plan, &mut report).await?;
     match operations::check_final_state(&cluster).await {
         Ok(proved) => report.proved_transactions = proved,
         Err(fault) => report.problems.push(format!("at the end: {fault:#}")),
     }
-    report.control_latency_ms =
-        measure_control_latency(&mut cluster, plan, report.rate).await.context("the control")?;
-    report.compare_with_targets();
     cluster.stop().await?;
     Ok(report)
-}
-
-/// Measures the baseline latency at the same rate on an empty ledger without maintenance. The filled cluster is killed
-/// first, but deleted only afterwards, so that it uses neither the CPU nor the disk.
-async fn measure_control_latency(
-    filled_cluster: &mut LocalCluster,
-    plan: &EndurancePlan,
-    rate: u32,
-) -> anyhow::Result<Option<LatencyPercentiles>> {
-    let duration = plan.control_duration.unwrap_or(Duration::from_secs((plan.duration.as_secs() / 5).min(120)));
-    if duration.is_zero() {
-        return Ok(None);
-    }
-    eprintln!("Measuring the control: an empty ledger at the same rate, for {} s", duration.as_secs());
-    for position in 0..filled_cluster.endpoints().len() {
-        filled_cluster.kill_node(position).await;
-    }
-    let (cluster, clients) = start_cluster(plan, Some(filled_cluster.directory().join("control"))).await?;
-    let (meter, _, trading) =
-        start_open_loop(open_market_for_rate(&clients[0], rate).await?, &clients, rate, duration)?;
-    let trade_result = trading.await?;
-    cluster.stop().await?;
-    ensure_no_problems(trade_result).map(|_| Some(meter.settlement_latency()))
-}
-
-/// Runs the load while readers query all nodes over separate connections.
-async fn run_with_readers(
-    cluster: &LocalCluster,
-    clients: &[Client],
-    plan: &EndurancePlan,
-    rate: u32,
-    history: Vec<TransactionId>,
-) -> anyhow::Result<ReaderReport> {
-    eprintln!("Settling with subscribers and reads of old history, for {} s", plan.readers.duration.as_secs());
-    let market = open_market_for_rate(&clients[0], rate).await?;
-    let connections = cluster.access().each().map(|node| node.client().connect()).collect::<Result<_, _>>()?;
-    let readers = ReaderTasks::start(plan.readers, connections, &market.parties(), history).await?;
-    let (meter, _, trading) = start_open_loop(market, clients, rate, plan.readers.duration)?;
-    ensure_no_problems(trading.await?)?;
-    readers.stop(meter.settlement_latency_per_period(usize::try_from(plan.latency_period().as_secs())?))
-}
-
-fn ensure_no_problems(trade_result: TradingSummary) -> anyhow::Result<TradingSummary> {
-    match trade_result.problems.first() {
-        Some(problem) => anyhow::bail!("{problem}"),
-        None => Ok(trade_result),
-    }
 }
 
 /// Starts a load of `rate` settlements per second. Returns the [`Meter`] that records it, the time at which the warm-up
@@ -229,20 +157,22 @@ async fn open_market(
     Ok(TradingWorkload::set_up(client, options).await?)
 }
 
-/// Runs a closed-loop load at the cluster's maximum rate. Returns the measurements and the ids of the committed
-/// transactions.
+/// Runs a closed-loop load at the cluster's maximum rate.
 async fn run_closed_loop(
     clients: &[Client],
     pairs: usize,
     per_transaction: usize,
     duration: Duration,
-) -> anyhow::Result<(Arc<Meter>, Vec<TransactionId>)> {
+) -> anyhow::Result<Arc<Meter>> {
     let (market, meter) = (open_market(&clients[0], pairs, per_transaction).await?, Arc::new(Meter::default()));
     meter.set_measured_interval(Instant::now(), duration);
     let trade_result =
         run_trading(market, clients.to_vec(), Arc::clone(&meter), ArrivalModel::ClosedLoop, Instant::now(), duration)
             .await;
-    Ok((meter, ensure_no_problems(trade_result).context("before the load")?.acknowledged_transactions))
+    match trade_result.problems.first() {
+        Some(problem) => anyhow::bail!("before the load: {problem}"),
+        None => Ok(meter),
+    }
 }
 
 /// Runs the fixed-rate load while performing the scheduled maintenance operations.
@@ -277,7 +207,6 @@ async fn run_maintenance_under_load(
     report.settlements = totals.settlements_committed;
     report.pushed_back = totals.offered.map_or(0, |offered| offered.pushed_back);
     report.settlements_by_second = meter.timeline().iter().map(|second| second.settlements).collect();
-    report.p99_ms_by_second = meter.timeline().iter().map(|second| second.settlement_latency_ms.p99).collect();
     report.latency_ms = meter.settlement_latency_per_period(usize::try_from(report.period_seconds)?);
     report.problems.extend(maintenance_result.err().map(|fault| format!("{fault:#}")));
     report.problems.extend(

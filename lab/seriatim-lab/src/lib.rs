@@ -11,7 +11,6 @@ mod linear_fit;
 mod costs;
 pub mod strategies;
 pub mod synchrony;
-pub mod scale;
 mod endurance;
 pub mod compare;
 pub mod prove;

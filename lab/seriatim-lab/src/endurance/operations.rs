@@ -17,9 +17,9 @@ use super::EndurancePlan;
 /// How long to wait for progress from a process that is catching up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum MaintenanceOperation {
+pub(super) enum MaintenanceOperation {
     NodeRestart,
     NodeReplacement,
     Backup,
@@ -64,9 +64,7 @@ pub(super) async fn run_scheduled_maintenance(
     processes: &watch::Sender<Vec<MonitoredProcess>>,
     completed_operations: &mut Vec<MaintenanceTiming>,
 ) -> anyhow::Result<()> {
-    for (percent, operation) in
-        MAINTENANCE_SCHEDULE.into_iter().filter(|(_, operation)| !plan.skipped_operations.contains(operation))
-    {
+    for (percent, operation) in MAINTENANCE_SCHEDULE {
         sleep_until(started_at + plan.duration * percent / 100).await;
         let at = started_at.elapsed().as_secs_f64();
         let bytes = operation.perform(cluster, plan, processes).await.context(operation.name())?;

@@ -174,12 +174,12 @@ impl Curve {
     }
 }
 
-/// The report of `bench strategies` or `bench synchrony`, with the results of all scenarios.
+/// The report of `bench strategies`, `bench synchrony` or `bench scale`, with the results of all scenarios.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct StrategiesReport {
     /// The name of the benchmark.
     pub workload: String,
-    /// The benchmark mode: `calibrated`, `native` or `synchrony`.
+    /// The benchmark mode: `calibrated`, `native`, `synchrony` or `scale`.
     pub mode: String,
     /// The benchmark's settings, such as command-line options, by name.
     pub settings: BTreeMap<String, String>,

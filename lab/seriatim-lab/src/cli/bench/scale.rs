@@ -3,18 +3,37 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::html::{SCALE_COLUMNS, render_scale_report, scale_cells};
-use crate::scale::{ScaleReport, ScaleRunResult, SweptParameter, offered_rate, plan_runs};
 use ::bench::load::{ArrivalModel, LoadOptions};
+use ::bench::processes::NODE_ROLE;
+use ::bench::report::{Report, truncate_to_u64};
 use ::bench::schedule::ArrivalSchedule;
 use ::bench::trade::{TradeOptions, TransactionsPerSettlement};
 use anyhow::Context as _;
 use clap::value_parser;
-
-use super::ReportArguments;
+use seams::saturating;
 use seriatim::cli::bench::load::pairs_for_rate;
 use seriatim::cli::bench::run::{self, RunOptions, TargetCluster};
 use seriatim::cli::{parsers, random_run_id};
+
+use super::ReportArguments;
+use super::strategies::publish_report;
+use crate::strategies::report::{Curve, CurvePoint, FigureRow, StrategiesReport};
+
+/// The swept parameters, each with its values. The offered load is a percentage of the closed-loop throughput.
+const SWEEPS: [(Parameter, &str, &[u16]); 4] = [
+    (Parameter::OfferedLoad, "% of the peak offered", &[25, 50, 75, 100, 150, 200]),
+    (Parameter::Nodes, "nodes", &[1, 2, 3, 4, 5]),
+    (Parameter::Validators, "validators", &[0, 1, 2, 3, 4]),
+    (Parameter::InFlight, "in flight", &[1, 4, 16, 64, 256, 1_024, 4_096]),
+];
+
+#[derive(Debug, Clone, Copy)]
+enum Parameter {
+    OfferedLoad,
+    Nodes,
+    Validators,
+    InFlight,
+}
 
 const EXAMPLES: &str = "\
 First, a closed loop finds the capacity of the cluster. Then open loops offer 25, 50, 75, 100, 150 and 200 % of it. Finally, \
@@ -60,23 +79,59 @@ pub(crate) struct ScaleArguments {
 }
 
 pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
-    let steps = plan_runs(arguments.nodes, arguments.validators);
-    let mut scale = ScaleReport::new();
-    if !arguments.output.json {
-        println!("{}", format_table_row(&SCALE_COLUMNS.map(str::to_owned)));
+    let mut report = StrategiesReport::new("scale");
+    "bench scale".clone_into(&mut report.workload);
+    let peak = arguments.measure("peak", None, 0.0, &mut report).await?[0].measured;
+    for (parameter, name, values) in SWEEPS {
+        let mut curves: Vec<Curve> = Vec::new();
+        for value in values {
+            let rows =
+                arguments.measure(&format!("{value} {name}"), Some((parameter, *value)), peak, &mut report).await?;
+            curves.extend(rows.iter().skip(curves.len()).map(|row| Curve {
+                title: format!("{}, by {name}", row.figure),
+                along: name.to_owned(),
+                value: row.unit.clone(),
+                points: Vec::new(),
+            }));
+            for (curve, row) in curves.iter_mut().zip(rows) {
+                curve.points.push(CurvePoint { at: f64::from(*value), model: None, measured: row.measured });
+            }
+        }
+        report.curves.extend(curves);
     }
-    for (number, step) in steps.iter().enumerate() {
-        eprintln!(
-            "Run {} of {}: {} nodes, {} validators",
-            number + 1,
-            steps.len(),
-            step.node_count,
-            step.validator_count
-        );
-        let load = arguments.load_options(step.swept_parameter, &scale)?;
+    publish_report(&report, &arguments.output)
+}
+
+impl ScaleArguments {
+    /// Runs one load on a new cluster, with at most one parameter changed. Adds its figures to `report`, and returns
+    /// them, throughput first.
+    async fn measure(
+        &self,
+        name: &str,
+        change: Option<(Parameter, u16)>,
+        peak: f64,
+        report: &mut StrategiesReport,
+    ) -> anyhow::Result<Vec<FigureRow>> {
+        eprintln!("Measuring: {name}");
+        let mut node_count = self.nodes;
+        let mut validator_count = self.validators;
+        let mut pairs = self.in_flight;
+        let mut arrival_model = ArrivalModel::ClosedLoop;
+        match change {
+            Some((Parameter::Nodes, count)) => node_count = count.try_into()?,
+            Some((Parameter::Validators, count)) => validator_count = count.try_into()?,
+            Some((Parameter::InFlight, count)) => pairs = count.into(),
+            Some((Parameter::OfferedLoad, percent)) => {
+                let rate = saturating::to_u32(truncate_to_u64(peak * f64::from(percent) / 100.0));
+                let schedule = ArrivalSchedule::new(rate, self.settlements_per_tx);
+                arrival_model = ArrivalModel::OpenLoop(schedule.context("nothing settled in the closed loop")?);
+                pairs = pairs_for_rate(rate, self.settlements_per_tx);
+            }
+            None => {}
+        }
         let target = TargetCluster::Temporary {
-            node_count: step.node_count,
-            validator_count: step.validator_count,
+            node_count,
+            validator_count,
             prover_count: 0,
             uses_tls: false,
             has_governors: false,
@@ -84,43 +139,8 @@ pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
             cpu_quota_percent: None,
             topology: Box::default(),
         };
-        let mut report =
-            run::run(&target, load, RunOptions { should_audit: !arguments.no_audit, should_show_progress: false })
-                .await?;
-        "bench load".clone_into(&mut report.workload);
-        scale.push(*step, report);
-        if let (false, Some(point)) = (arguments.output.json, scale.points.last()) {
-            print_point(point);
-        }
-    }
-    let json = serde_json::to_string_pretty(&scale)?;
-    if arguments.output.json {
-        println!("{json}");
-    }
-    arguments.output.write(&json, || render_scale_report(&scale))?;
-    Ok(if scale.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-impl ScaleArguments {
-    /// Returns the load generator's options for one run. An open-loop rate is a percentage of the capacity measured by
-    /// the first, closed-loop run.
-    fn load_options(&self, sweep: SweptParameter, scale: &ScaleReport) -> anyhow::Result<LoadOptions> {
-        let duration = Duration::from_secs(self.duration);
-        let (arrivals, pairs) = match sweep {
-            SweptParameter::Capacity | SweptParameter::Nodes | SweptParameter::Validators => {
-                (ArrivalModel::ClosedLoop, self.in_flight)
-            }
-            SweptParameter::InFlight { pairs } => (ArrivalModel::ClosedLoop, pairs),
-            SweptParameter::OfferedLoad { percent } => {
-                let capacity = scale.capacity_report().context("the closed loop comes first")?;
-                let rate = offered_rate(percent, capacity.settlements_committed, duration);
-                let schedule =
-                    ArrivalSchedule::new(rate, self.settlements_per_tx).context("the rate must be at least 1")?;
-                (ArrivalModel::OpenLoop(schedule), pairs_for_rate(rate, self.settlements_per_tx))
-            }
-        };
-        Ok(LoadOptions {
-            arrival_model: arrivals,
+        let load = LoadOptions {
+            arrival_model,
             trade: TradeOptions {
                 pair_count: usize::try_from(pairs)?,
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
@@ -134,19 +154,24 @@ impl ScaleArguments {
             preloaded_output_count: 0,
             preloaded_policy_count: 0,
             warm_up_duration: Duration::from_secs(self.warm_up),
-            duration,
-        })
+            duration: Duration::from_secs(self.duration),
+        };
+        let run =
+            run::run(&target, load, RunOptions { should_audit: !self.no_audit, should_show_progress: false }).await?;
+        let node_cpu = run.resources.as_ref().and_then(|it| it.cpu_micros_per_transaction.get(NODE_ROLE).copied());
+        let figures = [
+            ("throughput", "/s", run.settlements_per_second),
+            ("median latency", "ms", run.settlement_latency_ms.p50),
+            ("p99 latency", "ms", run.settlement_latency_ms.p99),
+            ("CPU time of the nodes per transaction", "µs", node_cpu.unwrap_or_default()),
+        ];
+        let rows =
+            figures.map(|(figure, unit, value)| FigureRow::without_prediction(name, figure, unit, value)).to_vec();
+        report.rows.extend(rows.clone());
+        // Report the audit of the first run that failed, or else of the last run.
+        if change.is_none() || report.audit.has_passed() {
+            report.audit = Report { timeline: Vec::new(), processes: Vec::new(), stages: Vec::new(), ..run };
+        }
+        Ok(rows)
     }
-}
-
-fn print_point(point: &ScaleRunResult) {
-    println!("{}", format_table_row(&scale_cells(point)));
-    for problem in &point.report.problems {
-        println!("  PROBLEM  {problem}");
-    }
-}
-
-fn format_table_row(cells: &[String]) -> String {
-    let (first, numbers) = cells.split_first().map_or(("", cells), |(first, numbers)| (first.as_str(), numbers));
-    numbers.iter().fold(format!("{first:<18}"), |row, cell| row + &format!("{cell:>15}"))
 }

@@ -370,7 +370,7 @@ pub(super) fn read_rows(file: &Path) -> anyhow::Result<Vec<crate::strategies::re
         serde_json::from_str(&text).with_context(|| format!("{} is not JSON", file.display()))?;
     let rows = report.get("rows").cloned().with_context(|| {
         format!(
-            "{} has no rows: specify a report written by `bench strategies` or `bench synchrony`",
+            "{} has no rows: specify a report written by `bench strategies`, `bench synchrony` or `bench scale`",
             file.display()
         )
     })?;

@@ -144,10 +144,6 @@ fn a_short_endurance_run_performs_every_operation_and_proves_every_batch() {
         "90",
         "--rate",
         "100",
-        "--control",
-        "3",
-        "--readers=3",
-        "--subscribers=120",
         "--json",
     ]));
     let operations: Vec<_> =
@@ -156,6 +152,4 @@ fn a_short_endurance_run_performs_every_operation_and_proves_every_batch() {
     let count = |name: &str| report[name].as_u64().unwrap();
     assert!(count("filled_bytes") >= 20_000_000 && count("settlements") > 0);
     assert!(count("proved_transactions") > 2 * count("settlements"));
-    assert!(report["readers"]["updates"].as_u64() > Some(0) && report["readers"]["reads"].as_u64() > Some(0));
-    assert!(report["bars"].as_array().unwrap().iter().all(|bar| bar["measured"].is_number()));
 }
