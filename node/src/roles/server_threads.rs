@@ -4,9 +4,13 @@
 //! would otherwise hop between threads. Incoming connections get the other threads, so that clients can use every core
 //! and cannot delay heartbeats.
 
-use std::io;
+use std::time::Duration;
+use std::{io, thread};
 
 use tokio::runtime::{Builder, Handle, Runtime};
+
+/// How long a stopping runtime waits for its blocking jobs, which a stalled disk can delay for ever.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The runtimes of a node's servers, which stop when dropped.
 #[derive(Debug)]
@@ -42,7 +46,35 @@ impl ServerThreads {
 
 impl Drop for ServerThreads {
     fn drop(&mut self) {
-        // A plain drop would block, which async code must not do.
-        self.runtimes.drain(..).for_each(Runtime::shutdown_background);
+        // Wait for the threads, because their tasks may hold the last handle of the database, and RocksDB aborts if it
+        // closes while the process exits. Tokio allows this wait only outside an async context.
+        thread::scope(|scope| {
+            for runtime in self.runtimes.drain(..) {
+                scope.spawn(|| runtime.shutdown_timeout(STOP_TIMEOUT));
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn dropping_the_threads_releases_what_their_tasks_hold() -> io::Result<()> {
+        let threads = ServerThreads::start(2)?;
+        let database = Arc::new(());
+        for runtime in threads.grpc.iter().chain([&threads.http]) {
+            let handle = Arc::clone(&database);
+            runtime.spawn(async move {
+                std::future::pending::<()>().await;
+                drop(handle);
+            });
+        }
+        drop(threads);
+        assert_eq!(Arc::strong_count(&database), 1);
+        Ok(())
     }
 }
