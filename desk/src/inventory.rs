@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use client::party_file::{KeySource, PartyFile};
 use client::{Client, KeySigner, Signer};
-use desk_engine::{DeskFault, INSTRUCTIONS_FILE, KeyService, PartyFiles, RESULTS_FILE};
+use desk_engine::{DeskFault, INSTRUCTIONS_FILE, KeyService, LoadedSigners, PartyFiles, RESULTS_FILE};
 use ledger::policy::PublicKey;
 use seams::sync::Mutex;
 use service::lost_state::{LostPersistentState, StateInventory, check_operator_accepted_losses};
@@ -172,14 +173,22 @@ struct InventoryRecordingKeyService {
 
 impl KeyService for InventoryRecordingKeyService {
     fn signers(&self) -> Result<SignersByName, DeskFault> {
-        let signers = self.service.signers()?;
+        self.service.signers()
+    }
+
+    fn new_signers(&self, is_new: &dyn Fn(&str) -> bool) -> Result<LoadedSigners, DeskFault> {
+        let signers = self.service.new_signers(is_new)?;
         let mut recorded_entries = self.recorded_entries.lock();
-        for entry in signers.iter().map(|(name, signer)| key_entry(name, &**signer)) {
+        for entry in signers.iter().filter_map(|(name, signer)| Some(key_entry(name, &**signer.as_ref().ok()?))) {
             if recorded_entries.insert(entry.clone()) {
                 add_to_inventory(&self.inventory, &entry);
             }
         }
         Ok(signers)
+    }
+
+    fn modified_at(&self) -> Option<SystemTime> {
+        self.service.modified_at()
     }
 
     fn party_files(&self) -> Result<PartyFiles, DeskFault> {

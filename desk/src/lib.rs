@@ -32,5 +32,5 @@ mod web_ui;
 mod routes;
 
 pub use desk::{Desk, DeskOptions};
-pub use desk_engine::{ContentionStrategySettings, DeskFault, KeyDirectory, KeyService, PartyFiles};
+pub use desk_engine::{ContentionStrategySettings, DeskFault, KeyDirectory, KeyService, LoadedSigners, PartyFiles};
 pub use problems::{LineReportView, file_failure};

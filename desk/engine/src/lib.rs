@@ -44,7 +44,7 @@ pub use base::disk::memory::MemoryDisk;
 pub use base::disk::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
 pub use base::error::{APPROVAL_RESOURCE_KIND, DeskFault, EngineError, outcome_unknown_error, report_storage_failure};
 pub use base::expiry::parse_expiry_duration;
-pub use base::keys::{KeyService, PartyFiles};
+pub use base::keys::{KeyService, LoadedSigners, PartyFiles};
 pub use base::recent_activity::{ACTIVITY_WINDOW_SECONDS, ActivitySample, RecentActivity};
 pub use engine::{Engine, EngineOptions};
 pub use files::{

@@ -88,6 +88,7 @@ async fn serve_authenticated(
         let reason = desk.engine.not_ready_reason().unwrap_or_default();
         return Err(Problem::new(ProblemKind::Starting, reason).after(Duration::from_millis(500)).into());
     }
+    desk.engine.names().rescan_keys_if_changed().await;
     // Discard cached "asset has no description" results, so that the response uses current decimals. Skip this for
     // `POST /v1/settlements`, whose instructions already refresh the descriptions that they need.
     if request.method().is_safe() || request.uri().path() != "/v1/settlements" {

@@ -55,7 +55,6 @@ impl PartyView {
 /// List the desk's own parties and those in its address book
 #[utoipa::path(get, path = "/v1/parties", tag = "names", responses((status = 200, description = "The parties, sorted by name", body = Vec<PartyView>)))]
 pub(super) async fn list_parties(State(desk): DeskState, MaySee(principal): MaySee) -> Json<Vec<PartyView>> {
-    desk.engine.names().rescan_keys().await;
     let (book, visibility) = (desk.engine.names().address_book(), principal.token.visibility());
     Json(
         book.parties()
@@ -157,7 +156,6 @@ pub(super) async fn get_balances(
     PathParameter(party): PathParameter,
     QueryParameters(query): QueryParameters<BalancesQuery>,
 ) -> JsonResult<Vec<BalanceView>> {
-    desk.engine.names().rescan_keys_unless_known(&party).await;
     let party = desk.engine.names().resolve_party("party", &party)?;
     principal.token.check_may_see(&party)?;
     desk.engine.names().check_readable(&party)?;

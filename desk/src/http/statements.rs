@@ -56,7 +56,6 @@ pub(super) async fn get_statement(
     PathParameter(party): PathParameter,
     QueryParameters(query): QueryParameters<StatementQuery>,
 ) -> Result<Response, HttpFailure> {
-    desk.engine.names().rescan_keys_unless_known(&party).await;
     let party = desk.engine.names().resolve_party("party", &party)?;
     principal.token.check_may_see(&party)?;
     let from = query.from.map(|text| parse_period_start(&desk, "from", &text)).transpose()?;

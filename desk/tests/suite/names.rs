@@ -251,6 +251,25 @@ fn a_standby_desk_serves_a_new_customer_and_knows_its_earlier_settlements_and_ho
     });
 }
 
+#[test]
+fn every_route_finds_a_new_key_although_other_new_keys_are_unusable() {
+    with_desk(async |desk, _, directory| {
+        let keys = directory.join("keys");
+        fs::write(keys.join("broken.key"), "not a key").unwrap();
+        fs::write(keys.join("damaged.party"), "not a party file").unwrap();
+        for (name, route) in [
+            ("carol", "settlements?party=carol"),
+            ("dave", "instructions?party=dave"),
+            ("erin", "parties/erin/balances"),
+        ] {
+            Key::generate(&seams::OsEntropy).save(&keys.join(format!("{name}.key"))).unwrap();
+            let response = desk.get(route).await;
+            assert!(response["code"].is_null(), "{route}: {response}");
+        }
+        assert_eq!(strings_at(&desk.get("parties").await, "/name"), ["alice", "bob", "carol", "dave", "erin"]);
+    });
+}
+
 /// A key store that takes 50 ms to list its keys, and counts how often it does.
 #[derive(Debug)]
 struct SlowKeyStore {

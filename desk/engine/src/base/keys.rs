@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use client::party_file::{KeySource, PartyFile};
 use client::{KeySigner, Signer};
@@ -13,11 +14,26 @@ use crate::base::error::DeskFault;
 /// Maps each party's name to its party file, or to the error from reading that file.
 pub type PartyFiles = BTreeMap<String, Result<PartyFile, DeskFault>>;
 
+/// Maps each party's name to the signer of its founding key, or to the error from loading that key.
+pub type LoadedSigners = BTreeMap<String, Result<Arc<dyn Signer>, DeskFault>>;
+
 /// A store of signing keys, whose methods may block. To support an HSM or key service, implement this trait for the
 /// store and [`Signer`] for each key.
 pub trait KeyService: Send + Sync + Debug + 'static {
-    /// Returns the signers of all founding keys, by party name. Called at startup, and before the desk refuses a party.
+    /// Returns the signers of all founding keys, by party name. Called at startup.
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault>;
+
+    /// Returns the signers of the founding keys whose names satisfy `is_new`. Called before the desk refuses a party.
+    fn new_signers(&self, is_new: &dyn Fn(&str) -> bool) -> Result<LoadedSigners, DeskFault> {
+        let signers = self.signers()?.into_iter().filter(|(name, _)| is_new(name));
+        Ok(signers.map(|(name, signer)| (name, Ok(signer))).collect())
+    }
+
+    /// Returns a time that changes whenever a key is added, if the store has one. Called for every request, so it must
+    /// be cheap. Without it, only instructions and the creation of a party make the desk look for new keys.
+    fn modified_at(&self) -> Option<SystemTime> {
+        None
+    }
 
     /// Returns the party files, which list the keys that have replaced each party's founding key. The desk calls this
     /// repeatedly to detect key rotations.

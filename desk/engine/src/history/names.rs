@@ -98,7 +98,8 @@ impl NameRegistry {
         let (signers, external_parties) = (keys.signers()?, read_followed_parties(&**disk, &followed_file)?);
         let mut own_parties: BTreeMap<_, _> =
             signers.iter().map(|(name, signer)| (name.clone(), signer.party())).collect();
-        let party_files = read_party_files(&*keys, &mut own_parties)?;
+        let add_party = |(name, file): (String, _)| add_party_of_file(&mut own_parties, &name, file);
+        let party_files = keys.party_files()?.into_iter().map(add_party).collect::<Result<_, _>>()?;
         if own_parties.is_empty() {
             tracing::info!("no NAME.key files found: the desk cannot act for any party until a key is created");
         }
@@ -387,23 +388,21 @@ impl NameRegistry {
     }
 }
 
-/// Reads all party files, and adds each file's party to `own_parties`. Fails if a key file with the same name belongs
-/// to a different party.
-fn read_party_files(
-    keys: &dyn KeyService,
+/// Adds the party of the party file `name` to `own_parties`. Fails if a key file with the same name belongs to a
+/// different party.
+fn add_party_of_file(
     own_parties: &mut BTreeMap<String, Party>,
-) -> Result<Vec<PartyFile>, DeskFault> {
-    let mut files = Vec::new();
-    for (name, file) in keys.party_files()? {
-        let file = file?;
-        if *own_parties.entry(name.clone()).or_insert(file.party) != file.party {
-            return Err(DeskFault::InvalidSettings(format!(
-                "{name}.key and {name}.party belong to different parties: rename one of the files"
-            )));
-        }
-        files.push(file);
+    name: &str,
+    file: Result<PartyFile, DeskFault>,
+) -> Result<PartyFile, DeskFault> {
+    let file = file?;
+    if *own_parties.entry(name.to_owned()).or_insert(file.party) != file.party {
+        own_parties.remove(name);
+        return Err(DeskFault::InvalidSettings(format!(
+            "{name}.key and {name}.party belong to different parties: rename one of the files"
+        )));
     }
-    Ok(files)
+    Ok(file)
 }
 
 /// Builds the initial name-to-party bindings for a data directory that has none. Each of `previous_parties` is bound to

@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use client::party_file::{KeySource, PartyFile, is_policy_key, is_unrelated_file};
 use client::{AddressBook, Key, Signer};
@@ -14,7 +15,7 @@ use seams::OsEntropy;
 use super::DeskDisk;
 use super::local::LocalDisk;
 use crate::base::error::DeskFault;
-use crate::base::keys::{KeyService, PartyFiles};
+use crate::base::keys::{KeyService, LoadedSigners, PartyFiles};
 
 /// The characters that are valid in a party name but not on every file system, as
 /// `(character, percent escape, one-byte substitute)`. Party names never contain `%` or a substitute.
@@ -22,6 +23,8 @@ const FILE_NAME_ESCAPES: [(&str, &str, &str); 4] =
     [("/", "%2F", "~"), (":", "%3A", "="), ("*", "%2A", "@"), ("\"", "%22", "^")];
 /// The maximum length of a key file's stem, given that file systems limit a file name to 255 bytes.
 const STEM_BYTES_MAX: usize = 255 - ".key".len();
+/// Changes that are closer together than this may leave a directory with the same modification time.
+const TIMESTAMP_GRANULARITY: Duration = Duration::from_millis(100);
 
 /// A directory of key files as written by `seriatim wallet keygen`. `alice.key` holds the key of the party `alice`, and
 /// `A%2FS.key` the key of `A/S`. After a rotation, `alice.party` lists the current keys. A policy key file does not
@@ -73,7 +76,7 @@ impl KeyDirectory {
         Ok(linked_party_files.chain(self.list_files(".party", |path| !is_unrelated_file(path))?).collect())
     }
 
-    fn founding_key_paths(&self) -> Result<Vec<(String, PathBuf)>, DeskFault> {
+    fn founding_key_paths(&self, is_wanted: &dyn Fn(&str) -> bool) -> Result<Vec<(String, PathBuf)>, DeskFault> {
         // Skip a key file such as `alice.key` if it contains a replacement key listed in `alice.party` instead of the
         // party's founding key.
         let is_replacement = |path: &Path| {
@@ -82,7 +85,11 @@ impl KeyDirectory {
                     && Key::load(path).is_ok_and(|key| key.party() != file.party)
             })
         };
-        self.list_files(".key", |path| !is_policy_key(path) && !is_replacement(path))
+        let is_path_wanted = |path: &Path| {
+            let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+            Self::party_name_from_stem(&stem).map_or(true, |name| is_wanted(&name))
+        };
+        self.list_files(".key", |path| is_path_wanted(path) && !is_policy_key(path) && !is_replacement(path))
     }
 
     /// Lists the files with `suffix` that satisfy `is_selected`, each with its party name.
@@ -111,24 +118,38 @@ impl KeyDirectory {
 
 impl KeyService for KeyDirectory {
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
+        self.new_signers(&|_| true)?.into_iter().map(|(name, signer)| Ok((name, signer?))).collect()
+    }
+
+    fn new_signers(&self, is_new: &dyn Fn(&str) -> bool) -> Result<LoadedSigners, DeskFault> {
         let _lock = self.lock();
-        let (mut signers, mut seen) = (BTreeMap::<String, Arc<dyn Signer>>::new(), BTreeMap::new());
-        for (name, path) in self.founding_key_paths()? {
-            if let Some(other) = seen.insert(AddressBook::name_key(&name).unwrap_or_default(), path.clone()) {
+        let mut signers = LoadedSigners::new();
+        let mut seen = BTreeMap::new();
+        for (name, path) in self.founding_key_paths(is_new)? {
+            let name_key = AddressBook::name_key(&name).unwrap_or_default();
+            if let Some((other_name, other_path)) = seen.insert(name_key, (name.clone(), path.clone())) {
                 let reason = format!(
                     "{} has the same name apart from letter case or spelling: move one of the files away",
-                    other.display()
+                    other_path.display()
                 );
-                return Err(DeskFault::file(&path, reason));
+                signers.remove(&other_name);
+                signers.insert(name, Err(DeskFault::file(&path, reason)));
+                continue;
             }
-            let directory_error = |fault| {
+            let load_error = |fault| {
                 DeskFault::InvalidSettings(format!(
                     "{fault}. Keep or restore this key, because a new key would be a different party"
                 ))
             };
-            signers.insert(name, Arc::new(Key::load(&path).map_err(directory_error)?));
+            signers.insert(name, Key::load(&path).map(|key| -> Arc<dyn Signer> { Arc::new(key) }).map_err(load_error));
         }
         Ok(signers)
+    }
+
+    fn modified_at(&self) -> Option<SystemTime> {
+        let modified_at = fs::metadata(&self.0).ok()?.modified().ok()?;
+        let may_change_unnoticed = modified_at.elapsed().is_ok_and(|age| age < TIMESTAMP_GRANULARITY);
+        Some(if may_change_unnoticed { SystemTime::now() } else { modified_at })
     }
 
     fn party_files(&self) -> Result<PartyFiles, DeskFault> {
@@ -142,7 +163,7 @@ impl KeyService for KeyDirectory {
         let name = AddressBook::valid_name(name).map_err(|fault| DeskFault::InvalidSettings(fault.to_string()))?;
         LocalDisk.create_directory(&self.0).map_err(|fault| DeskFault::file(&self.0, fault))?;
         let _lock = self.lock();
-        let mut existing = self.founding_key_paths()?.into_iter().chain(self.party_file_paths_by_name()?);
+        let mut existing = self.founding_key_paths(&|_| true)?.into_iter().chain(self.party_file_paths_by_name()?);
         if let Some((_, path)) = existing.find(|(other, _)| AddressBook::is_same_name(other, &name)) {
             return Err(DeskFault::InUse(path));
         }

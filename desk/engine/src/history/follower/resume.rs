@@ -83,7 +83,15 @@ impl LedgerFollower {
         }
         let gaps = self.compute_gaps(followed, &parties, &next, &retained_from, previous_incarnation.is_none()).await?;
         for gap in &gaps {
-            tracing::warn!(from = gap.from.batch, until = gap.until.batch, cause = ?gap.cause, "the journal is missing batches");
+            if gap.cause == GapCause::AddedParty {
+                tracing::info!(
+                    from = gap.from.batch,
+                    until = gap.until.batch,
+                    "the journal omits the earlier history of an added party"
+                );
+            } else {
+                tracing::warn!(from = gap.from.batch, until = gap.until.batch, cause = ?gap.cause, "the journal is missing batches");
+            }
             self.journal.add_gap(gap.clone()).await.map_err(classify_journal_error)?;
         }
         if let Some(end) = gaps.iter().map(|gap| gap.until).max_by_key(|until| until.sequence)

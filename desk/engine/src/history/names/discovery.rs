@@ -2,17 +2,17 @@
 //!
 //! Requests can name any number of unknown parties, so these scans are limited to a share of the time.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
 
 use client::AddressBook;
 use ledger::Party;
 use seams::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::NameRegistry;
 use super::party_keys::PartyKeys;
 use super::rotation::KEY_SERVICE_TIMEOUT;
+use super::{NameRegistry, NameRegistryState, add_party_of_file};
 use crate::base::error::DeskFault;
 use crate::base::shared_read::CoalescedRead;
 use crate::model::instruction::{Instruction, InstructionAction};
@@ -27,8 +27,10 @@ pub(super) struct KeyScans {
     shared_scan: CoalescedRead<()>,
     /// When the budget is full again.
     budget_restored_at: Mutex<Option<Instant>>,
-    /// The error of the latest scan, so that it is logged only once.
-    last_error: Mutex<Option<String>>,
+    /// The key store's modification time at the start of the latest completed scan.
+    scanned_version: Mutex<Option<SystemTime>>,
+    /// The errors of the latest scan, so that they are logged only once.
+    logged_errors: Mutex<Vec<String>>,
 }
 
 impl NameRegistry {
@@ -62,16 +64,17 @@ impl NameRegistry {
         }
     }
 
-    /// Reads the key store again if `name` identifies no party.
-    pub async fn rescan_keys_unless_known(&self, name: &str) {
-        if self.address_book().party(name).is_err() {
+    /// Reads the key store again if it reports a change since the last scan.
+    pub async fn rescan_keys_if_changed(&self) {
+        let modified_at = self.key_service.modified_at();
+        if modified_at.is_some() && modified_at != *self.key_scans.scanned_version.lock() {
             Box::pin(self.rescan_keys()).await;
         }
     }
 
     /// Adds the parties whose keys have appeared in the key store, and rechecks the parties that are blocked. Does
     /// nothing while the budget for scans is used up.
-    pub async fn rescan_keys(&self) {
+    pub(crate) async fn rescan_keys(&self) {
         let budget_restored_at = &self.key_scans.budget_restored_at;
         let is_exhausted = budget_restored_at.lock().is_some_and(|at| at > Instant::now() + SCAN_BUDGET_PERIOD);
         if is_exhausted {
@@ -89,44 +92,79 @@ impl NameRegistry {
 
     async fn scan_key_store(&self) {
         let Some(names) = self.weak_self.upgrade() else { return };
+        let modified_at = self.key_service.modified_at();
         let has_new_parties = self.disk.run(move || names.add_new_parties(&mut names.lock())).await == Ok(true);
         let own_parties: Vec<Party> = self.keys_by_party.borrow().keys().copied().collect();
         if has_new_parties || self.is_any_blocked(&own_parties) {
             // If the ledger is unreachable, the request proceeds with what the desk already knows.
             drop(self.refresh_keys().await);
         }
+        *self.key_scans.scanned_version.lock() = modified_at;
     }
 
     /// Adds the parties whose keys have appeared in the key store, and returns whether there were any. Blocks on the key
     /// service.
-    pub(super) fn add_new_parties(&self, state: &mut super::NameRegistryState) -> bool {
-        let result = self.try_add_new_parties(state);
-        let error = result.as_ref().err().map(ToString::to_string);
-        if std::mem::replace(&mut *self.key_scans.last_error.lock(), error.clone()) != error
-            && let Some(error) = error
-        {
-            tracing::warn!(error, "new keys cannot be loaded");
+    pub(super) fn add_new_parties(&self, state: &mut NameRegistryState) -> bool {
+        let mut faults = Vec::new();
+        let result = self.try_add_new_parties(state, &mut faults);
+        let errors: Vec<String> = faults.iter().chain(result.as_ref().err()).map(ToString::to_string).collect();
+        let mut logged_errors = self.key_scans.logged_errors.lock();
+        for error in errors.iter().filter(|error| !logged_errors.contains(error)) {
+            tracing::warn!(error, "a new key cannot be loaded");
         }
+        *logged_errors = errors;
         result.unwrap_or(false)
     }
 
-    fn try_add_new_parties(&self, state: &mut super::NameRegistryState) -> Result<bool, DeskFault> {
-        let signers = self.key_service.signers()?;
-        let mut found: BTreeMap<_, _> = signers.iter().map(|(name, signer)| (name.clone(), signer.party())).collect();
-        let mut files = super::read_party_files(&*self.key_service, &mut found)?;
+    /// Skips the parties that cannot be added, and appends the reasons to `faults`.
+    fn try_add_new_parties(
+        &self,
+        state: &mut NameRegistryState,
+        faults: &mut Vec<DeskFault>,
+    ) -> Result<bool, DeskFault> {
         // Renaming or replacing a key takes effect only at the next start.
-        let is_key_name = |name: &str| state.parties_by_key_name.keys().any(|it| AddressBook::is_same_name(it, name));
-        found.retain(|name, party| !self.is_own_party(party) && !is_key_name(name));
+        let known_names: BTreeSet<_> =
+            state.parties_by_key_name.keys().map(|it| AddressBook::name_key(it).unwrap_or_default()).collect();
+        let is_new = |name: &str| !known_names.contains(&AddressBook::name_key(name).unwrap_or_default());
+        let mut found = BTreeMap::new();
+        let mut signers = Vec::new();
+        for (name, signer) in self.key_service.new_signers(&is_new)? {
+            match signer {
+                Ok(signer) => {
+                    found.insert(name, signer.party());
+                    signers.push(signer);
+                }
+                Err(fault) => faults.push(fault),
+            }
+        }
+        let mut files = Vec::new();
+        for (name, file) in self.key_service.party_files()?.into_iter().filter(|(name, _)| is_new(name)) {
+            match add_party_of_file(&mut found, &name, file) {
+                Ok(file) => files.push(file),
+                Err(fault) => faults.push(fault),
+            }
+        }
+        found.retain(|_, party| !self.is_own_party(party));
         if found.is_empty() {
             return Ok(false);
         }
         let mut parties_by_key_name = state.parties_by_key_name.clone();
         parties_by_key_name.extend(found.clone());
-        self.reconcile_names(&parties_by_key_name, state)?;
+        if self.reconcile_names(&parties_by_key_name, state).is_err() {
+            // Find the names that conflict with the address book.
+            parties_by_key_name.clone_from(&state.parties_by_key_name);
+            found.retain(|name, party| {
+                parties_by_key_name.insert(name.clone(), *party);
+                let Err(fault) = self.reconcile_names(&parties_by_key_name, state) else { return true };
+                parties_by_key_name.remove(name);
+                faults.push(fault);
+                false
+            });
+        }
         files.sort_by_key(|file| file.changes.len());
         for (name, party) in found {
             tracing::info!(name, party = party.address(), "found a new key");
-            let founding_key = signers.values().find(|signer| signer.party() == party).cloned();
+            let founding_key = signers.iter().find(|signer| signer.party() == party).cloned();
             let keys = PartyKeys::new(&self.client, &self.weak_self, party, founding_key);
             keys.state().may_have_earlier_history = true;
             if let Some(file) = files.iter().rfind(|file| file.party == party) {
