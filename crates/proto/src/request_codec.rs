@@ -32,14 +32,39 @@ impl<D: Decoder> Decoder for RequestCodec<D> {
     type Error = D::Error;
 
     fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<Self::Item>, Self::Error> {
-        let can_hand_over = || Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
-        if source.remaining() > INLINE_REQUEST_BYTES_MAX && can_hand_over() {
-            return tokio::task::block_in_place(|| self.0.decode(source));
-        }
-        self.0.decode(source)
+        without_stalling_other_tasks(source.remaining(), || self.0.decode(source))
     }
 
     fn buffer_settings(&self) -> BufferSettings {
         self.0.buffer_settings()
+    }
+}
+
+fn without_stalling_other_tasks<T>(request_bytes: usize, decode: impl FnOnce() -> T) -> T {
+    let can_hand_over = || Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if request_bytes > INLINE_REQUEST_BYTES_MAX && can_hand_over() {
+        return tokio::task::block_in_place(decode);
+    }
+    decode()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn the_only_worker_thread_runs_other_tasks_while_a_large_request_is_decoded() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
+        let request = runtime.spawn(async {
+            let (sender, receiver) = mpsc::channel();
+            Handle::current().spawn(async move { sender.send(()) });
+            without_stalling_other_tasks(INLINE_REQUEST_BYTES_MAX + 1, || {
+                receiver.recv_timeout(Duration::from_secs(60))
+            })
+        });
+        assert_eq!(runtime.block_on(request).expect("the task completes"), Ok(()));
     }
 }

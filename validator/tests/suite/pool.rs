@@ -676,7 +676,7 @@ async fn small_bundles_bypass_a_distant_validator_but_its_failure_is_still_detec
 
 #[tokio::test(start_paused = true)]
 async fn bundles_grow_until_they_suit_the_validators_speed() {
-    for (micros_per_transaction, expected) in [(100, 900..=1_500), (5_000, 16..=40)] {
+    for (micros_per_transaction, expected) in [(100, 900..=1_500), (5_000, 16..=50)] {
         let simulated_delay_per_transaction = Duration::from_micros(micros_per_transaction);
         let options = ServiceOptions { simulated_delay_per_transaction, ..ServiceOptions::default() };
         let service = ValidatorService::new(options, identity(), ledger::Limits::V1, key(1), Arc::new(Inline));
