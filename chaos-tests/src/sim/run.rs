@@ -333,14 +333,14 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
             format!("a cluster without faults held an election; its links: {links:?}"),
         );
     }
-    if let Some(operator) = governing {
-        operator.check_final_voters().await;
-    }
     // Accept offered snapshots periodically, as an operator would. A node that missed the governors' appointment cannot
     // know which nodes may now co-sign a snapshot's state.
     let operator = cluster
         .governors()
         .map(|_| tokio::spawn(cluster.clone().accept_offered_states_periodically(OPERATOR_CHECK_INTERVAL)));
+    if let Some(operator) = governing {
+        operator.check_final_voters().await;
+    }
     if let Some(applications) = applications {
         sdk::finish(&world, &cluster, applications).await;
     }
