@@ -6,6 +6,7 @@
 mod extension;
 
 use std::io::{self, Read, Write};
+use std::sync::OnceLock;
 
 use borsh::de::EnumExt;
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -13,8 +14,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::asset::AssetType;
 use crate::contract::Contract;
 use crate::identifier::{
-    AtomicGroupId, ClusterId, Hash, OutputId, Party, TransactionId, allocate_encoding_buffer, append_canonical_bytes,
-    canonical_bytes, read_list, tagged_hash, tagged_hash_of_value,
+    AtomicGroupId, ClusterId, Hash, OutputId, Party, TermsId, TransactionId, allocate_encoding_buffer,
+    append_canonical_bytes, canonical_bytes, read_list, tagged_hash, tagged_hash_of_value,
 };
 use crate::note::Note;
 use crate::quantity::{LogTime, Quantity, Sequence};
@@ -178,6 +179,19 @@ pub enum Intent {
     Command(Command),
 }
 
+impl Intent {
+    /// Hashes every set of terms that the intent includes, in order.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn terms_ids(&self) -> Vec<TermsId> {
+        match self {
+            Self::Movements(movements) => movements.terms.iter().map(|entry| entry.terms.id()).collect(),
+            Self::Command(Command::Settle { terms }) => vec![terms.id()],
+            Self::Command(Command::Transfer { .. }) => Vec::new(),
+        }
+    }
+}
+
 /// The last head that the client saw. It is signed with the transaction, so that a ledger that forked or was rolled
 /// back rejects the transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
@@ -319,9 +333,26 @@ pub struct ReceivedTransaction {
     policy_extension: Option<PolicyExtension>,
     id: TransactionId,
     encoded_size_bytes: usize,
+    terms_ids: CachedTermsIds,
+}
+
+/// The ids of a transaction's terms, once they have been computed. They follow from the body, so they do not affect
+/// equality.
+#[derive(Debug, Clone, Default, Eq)]
+struct CachedTermsIds(OnceLock<Box<[TermsId]>>);
+
+impl PartialEq for CachedTermsIds {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
 }
 
 impl ReceivedTransaction {
+    fn new(transaction: Transaction, extension: Option<PolicyExtension>, id: TransactionId, bytes: &[u8]) -> Self {
+        let terms_ids = CachedTermsIds::default();
+        Self { transaction, policy_extension: extension, id, encoded_size_bytes: bytes.len(), terms_ids }
+    }
+
     /// Encodes a locally built transaction. Returns it as a [`ReceivedTransaction`], together with its canonical bytes.
     #[must_use]
     pub fn encode(transaction: Transaction) -> (Self, Vec<u8>) {
@@ -329,7 +360,7 @@ impl ReceivedTransaction {
         append_canonical_bytes(&mut bytes, &transaction.body);
         let id = transaction_id(transaction.body.id_preimage(&bytes));
         append_canonical_bytes(&mut bytes, &transaction.signatures);
-        (Self { transaction, policy_extension: None, id, encoded_size_bytes: bytes.len() }, bytes)
+        (Self::new(transaction, None, id, &bytes), bytes)
     }
 
     /// Decodes exactly one transaction from its canonical bytes.
@@ -349,7 +380,7 @@ impl ReceivedTransaction {
             .then(|| PolicyExtension::decode(rest, &transaction).ok_or_else(trailing_bytes_error))
             .transpose()?;
         let id = extension.as_ref().map_or(id, |extension| extension.transaction_id(id));
-        Ok(Self { transaction, policy_extension: extension, id, encoded_size_bytes: bytes.len() })
+        Ok(Self::new(transaction, extension, id, bytes))
     }
 
     /// Returns the decoded transaction. Its signature list is empty if it [uses signing policies](Self::uses_policies),
@@ -369,6 +400,13 @@ impl ReceivedTransaction {
     #[must_use]
     pub const fn id(&self) -> TransactionId {
         self.id
+    }
+
+    /// The ids of the transaction's terms, in the order of the body. They are hashed at the first call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn terms_ids(&self) -> &[TermsId] {
+        self.terms_ids.0.get_or_init(|| self.transaction.body.intent.terms_ids().into())
     }
 
     /// Length of the encoding, in bytes.

@@ -170,7 +170,7 @@ impl<'a> BatchIndex<'a> {
 
     fn add_terms_and_notes(&mut self, entry: &Entry, terms_settle_once: bool) {
         let body = &entry.received.transaction().body;
-        let terms = rules::proposed_or_settled_terms(&body.intent).into_iter().filter(|_| terms_settle_once);
+        let terms = rules::open_terms(&entry.received).into_iter().filter(|_| terms_settle_once);
         let terms = terms
             .map(|(key, settles)| (key, if settles { AccessRole::SettledTerms } else { AccessRole::ProposedTerms }));
         for (key, role) in

@@ -9,7 +9,7 @@ use ledger::policy::SIGNATURES_MAX;
 use ledger::rejection::{Counted, Part};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{
-    Allocation, AssetType, ClusterId, Command, Contract, Input, Intent, Leg, Limits, LogTime, Movements, Note, Party,
+    Allocation, AssetType, Body, ClusterId, Contract, Input, Intent, Leg, Limits, LogTime, Movements, Note, Party,
     Quantity, Rejection, TermsAction, TermsId, Unlock,
 };
 
@@ -81,7 +81,7 @@ pub fn validate_except_balance_rules(received: &ReceivedTransaction, context: &R
     }
     notes::validate(body)?;
     match &body.intent {
-        Intent::Movements(movements) => validate_movements(movements, &body.signers, &body.notes, limits),
+        Intent::Movements(movements) => validate_movements(received, movements, limits),
         Intent::Command(command) => commands::validate(command, &body.signers, limits),
     }
 }
@@ -108,7 +108,8 @@ pub fn signatures_are_valid(received: &ReceivedTransaction) -> bool {
     signatures::are_all_signatures_valid([received])
 }
 
-fn validate_movements(movements: &Movements, signers: &[Party], notes: &[Note], limits: &Limits) -> RuleResult {
+fn validate_movements(received: &ReceivedTransaction, movements: &Movements, limits: &Limits) -> RuleResult {
+    let Body { signers, notes, .. } = &received.transaction().body;
     let Movements { inputs, references, outputs, supply, terms } = movements;
     check_count(Counted::Inputs, inputs.len(), limits.inputs_max)?;
     check_count(Counted::References, references.len(), limits.references_max)?;
@@ -121,7 +122,7 @@ fn validate_movements(movements: &Movements, signers: &[Party], notes: &[Note], 
     }
     check_no_duplicates(movements)?;
     let has_signed = |party: &Party| signers.binary_search(party).is_ok();
-    let terms_by_id = TermsById::from_movements(movements)?;
+    let terms_by_id = TermsById::from_movements(movements, received.terms_ids())?;
     for (position, input) in inputs.iter().enumerate() {
         validate_input(input, to_u16(position), &terms_by_id, &has_signed)?;
     }
@@ -246,10 +247,9 @@ struct TermsById<'a> {
 }
 
 impl<'a> TermsById<'a> {
-    fn from_movements(movements: &'a Movements) -> Result<Self, Rejection> {
+    fn from_movements(movements: &'a Movements, ids: &[TermsId]) -> Result<Self, Rejection> {
         let mut by_id = BTreeMap::new();
-        for (position, entry) in movements.terms.iter().enumerate() {
-            let id = entry.terms.id();
+        for (position, (entry, &id)) in movements.terms.iter().zip(ids).enumerate() {
             if entry.terms.legs.iter().any(|leg| !leg.quantity.is_positive()) {
                 return Err(Rejection::QuantityOutOfRange { part: Part::Terms, index: to_u16(position) });
             }
@@ -436,13 +436,23 @@ pub fn check_negative_positions(movements: &Movements) -> RuleResult {
 /// settled, and to `false` if they are proposed. The caller must check that none of these terms has settled before.
 #[must_use]
 pub fn proposed_or_settled_terms(intent: &Intent) -> BTreeMap<TermsId, bool> {
+    index_open_terms(intent, &intent.terms_ids())
+}
+
+/// Returns the same as [`proposed_or_settled_terms`], but hashes the terms only once for all calls.
+#[doc(hidden)]
+#[must_use]
+pub fn open_terms(received: &ReceivedTransaction) -> BTreeMap<TermsId, bool> {
+    index_open_terms(&received.transaction().body.intent, received.terms_ids())
+}
+
+fn index_open_terms(intent: &Intent, ids: &[TermsId]) -> BTreeMap<TermsId, bool> {
     match intent {
         Intent::Movements(movements) => {
-            let open = movements.terms.iter().filter(|entry| entry.action != TermsAction::Reject);
-            open.map(|entry| (entry.terms.id(), entry.action == TermsAction::Settle)).collect()
+            let open = movements.terms.iter().zip(ids).filter(|(entry, _)| entry.action != TermsAction::Reject);
+            open.map(|(entry, id)| (*id, entry.action == TermsAction::Settle)).collect()
         }
-        Intent::Command(Command::Settle { terms }) => BTreeMap::from([(terms.id(), true)]),
-        Intent::Command(Command::Transfer { .. }) => BTreeMap::new(),
+        Intent::Command(_) => ids.iter().map(|id| (*id, true)).collect(),
     }
 }
 

@@ -9,7 +9,7 @@ use ledger::batch::BatchRecord;
 use ledger::policy::{Authorization, UnverifiedSignature, authorization_message};
 use ledger::signature::transaction_message;
 use ledger::transaction::ReceivedTransaction;
-use ledger::{Intent, Party, Sequence};
+use ledger::{Party, Sequence};
 
 use crate::archive::FactKey;
 use crate::collect::{self, BatchClaims, Collected, TestimonyFault};
@@ -96,9 +96,7 @@ impl PrecheckedBatch {
             let body = &received.transaction().body;
             keys.push(FactKey::Sequenced(received.id()));
             keys.extend(body.notes.iter().map(|note| FactKey::Settled(note.id().index_key())));
-            if let Intent::Movements(movements) = &body.intent {
-                keys.extend(movements.terms.iter().map(|entry| FactKey::Settled(entry.terms.id())));
-            }
+            keys.extend(received.terms_ids().iter().copied().map(FactKey::Settled));
         }
         keys
     }

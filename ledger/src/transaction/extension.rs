@@ -111,7 +111,7 @@ impl ReceivedTransaction {
         let (Self { transaction, id, .. }, mut bytes) = Self::encode(Transaction { body, signatures: Vec::new() });
         append_canonical_bytes(&mut bytes, &extension);
         let id = extension.transaction_id(id);
-        (Self { transaction, policy_extension: Some(extension), id, encoded_size_bytes: bytes.len() }, bytes)
+        (Self::new(transaction, Some(extension), id, &bytes), bytes)
     }
 
     /// Whether the transaction is signed under a signing policy or contains a policy change. If so, its signatures are

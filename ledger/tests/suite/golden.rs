@@ -505,3 +505,13 @@ fn a_receipt_verifies_for_its_ledger_and_nodes_only() {
     unsigned.head.head.epoch = 3;
     assert!(unsigned.verify(&cluster, &[node], 1).is_err());
 }
+
+#[test]
+fn cached_terms_ids_match_the_body_and_do_not_affect_equality() {
+    let expected_ids = [vec![terms().id()], vec![terms().id()], vec![]];
+    for (transaction, expected) in transactions().into_iter().zip(expected_ids) {
+        let (received, bytes) = ReceivedTransaction::encode(transaction);
+        assert_eq!(received.terms_ids(), expected);
+        assert_eq!(received, ReceivedTransaction::decode(&bytes).unwrap());
+    }
+}

@@ -93,7 +93,7 @@ pub(super) fn outcome_matches_transaction(index: &BatchIndex<'_>, number: usize)
         }
         Rejection::GroupMemberRejected { .. } | Rejection::GroupMemberSequenced { .. } => body.atomic.is_some(),
         Rejection::InsufficientFunds { .. } | Rejection::TooFragmented { .. } => is_command(entry),
-        Rejection::TermsSettled { terms, .. } => rules::proposed_or_settled_terms(&body.intent).contains_key(&terms),
+        Rejection::TermsSettled { terms, .. } => rules::open_terms(&entry.received).contains_key(&terms),
         Rejection::NoteRepeated { note, .. } => usize::from(note) < body.notes.len(),
         _ => false,
     }

@@ -428,7 +428,7 @@ impl<'a> ChunkExecutor<'a> {
         let RecordedOutcome::Rejected(reason) = &entry.outcome else { return None };
         let body = &entry.received.transaction().body;
         let refers_to_this_transaction = if let Rejection::TermsSettled { terms, .. } = reason {
-            rules::proposed_or_settled_terms(&body.intent).contains_key(terms)
+            rules::open_terms(&entry.received).contains_key(terms)
         } else {
             matches!(reason, Rejection::NoteRepeated { note, .. } if usize::from(*note) < body.notes.len())
         };
@@ -445,7 +445,7 @@ impl<'a> ChunkExecutor<'a> {
         if !self.state.forbids_repeat_settlement() {
             return Ok(());
         }
-        let open = rules::proposed_or_settled_terms(&entry.received.transaction().body.intent);
+        let open = rules::open_terms(&entry.received);
         let winner = |key: &TermsId| {
             self.settling_transactions_by_terms.get(key).copied().or_else(|| self.state.settling_transaction(key))
         };
