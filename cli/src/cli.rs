@@ -119,8 +119,8 @@ enum CliCommand {
     Completions(completions::CompletionsArguments),
 }
 
-/// Returns the number of threads for asynchronous tasks: `TOKIO_WORKER_THREADS`, or one fewer than there are cores. That
-/// leaves a core for the threads that validate, apply and store transactions.
+/// Returns the number of threads for asynchronous tasks: `TOKIO_WORKER_THREADS`, or one fewer than there are cores.
+/// That leaves a core for the threads that validate, apply and store transactions.
 fn async_thread_count() -> usize {
     let configured = std::env::var("TOKIO_WORKER_THREADS").ok().and_then(|count| count.parse().ok());
     configured.unwrap_or_else(|| service::resources::available_cores().get() - 1).max(1)

@@ -338,8 +338,8 @@ impl Gateway {
         gateway
     }
 
-    /// Adjusts the in-flight limits as round-trip times, sync times, validator load and leadership change, until the sequencer
-    /// stops.
+    /// Adjusts the in-flight limits as round-trip times, sync times, validator load and leadership change, until the
+    /// sequencer stops.
     async fn adjust_in_flight_window(self) {
         let GatewayInner { dependencies, options, in_flight_window: window, linger_estimator: linger, .. } = &*self.0;
         let (mut leadership, mut delay_at_last_reset) = (dependencies.sequencer.watch_leadership(), Duration::ZERO);

@@ -52,8 +52,8 @@ impl PolicyValidationCost {
         self.0
     }
 
-    /// Returns the work of validating `transactions` transactions with a total size of `bytes` and with this extra cost.
-    /// The unit is one ordinary transaction.
+    /// Returns the work of validating `transactions` transactions with a total size of `bytes` and with this extra
+    /// cost. The unit is one ordinary transaction.
     #[must_use]
     pub const fn total_work(self, transactions: usize, bytes: usize) -> usize {
         let ordinary_bytes = transactions.saturating_mul(ORDINARY_TRANSACTION_BYTES_MAX);

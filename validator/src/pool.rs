@@ -1,9 +1,9 @@
 //! Obtains certificates for a gateway, by distributing bundles over the known validators.
 //!
 //! Input: a bundle and the active validator set. Output: the required number of agreeing certificates from different
-//! validators. [`roster`] tracks the validators and chooses among them by the speeds that [`backlog`] measures. [`call`]
-//! sends one request to one validator and verifies the response, [`round`] certifies one bundle, and a background task
-//! in this file probes validators that failed or may be distant.
+//! validators. [`roster`] tracks the validators and chooses among them by the speeds that [`backlog`] measures.
+//! [`call`] sends one request to one validator and verifies the response, [`round`] certifies one bundle, and a
+//! background task in this file probes validators that failed or may be distant.
 //!
 //! Rules:
 //! * No certificate leaves the pool before its signature, digest, epoch, key and reasons are checked.

@@ -254,8 +254,8 @@ async fn concurrent_swaps_share_their_polls_and_split_funds_concurrently() {
     swaps(1).await;
     let cost = fixture.measure(swaps(2)).await;
     assert!(cost.requests.len() <= 100, "{} requests", cost.requests.len());
-    // Expect a lookup, a round of splits for each party, a split for the last few swaps, and the commit. Each party needs
-    // four splits, so one at a time would take at least seven round trips.
+    // Expect a lookup, a round of splits for each party, a split for the last few swaps, and the commit. Each party
+    // needs four splits, so one at a time would take at least seven round trips.
     assert!(cost.round_trip_count <= 5, "{} round trips", cost.round_trip_count);
     assert_eq!(fixture.bob.balance(&fixture.usd).await.unwrap().total(), &fixture.usd.amount("10010").unwrap());
 }

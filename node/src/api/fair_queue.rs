@@ -152,7 +152,8 @@ impl FairQueue {
         let pieces = saturating::to_usize(pieces);
         async move {
             // Choose between the main and low-latency queues only when the future is polled, because the caller may
-            // first wait for its rate limit. Using the second queue under light load would double the number of bundles.
+            // first wait for its rate limit. Using the second queue under light load would double the number of
+            // bundles.
             if let Some(light) = light {
                 let capacity = light.capacity();
                 let is_allowed = |by_client, total| by_client <= capacity / 2 && total <= capacity;

@@ -265,7 +265,8 @@ pub(super) fn transaction_status(
     id: &TransactionId,
     with_body: bool,
 ) -> Result<TransactionStatus, Problem> {
-    // Read the head first. A transaction found afterwards may be in a newer batch, and is then omitted from the response.
+    // Read the head first. A transaction found afterwards may be in a newer batch, and is then omitted from the
+    // response.
     let head = state.head();
     let found = state.transaction(id, with_body)?.filter(|found| found.batch <= head.batch);
     let (sequenced, body) = found.map_or((None, None), |found| (Some((found.record, found.batch)), found.body));

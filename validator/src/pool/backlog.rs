@@ -124,8 +124,8 @@ impl Backlog {
         self.work + work <= work_max.saturating_add(WORK_ALLOWANCE)
     }
 
-    /// Whether the instance should take over a bundle that has waited for `waited` elsewhere: it is idle, or is responding
-    /// and would be faster. Otherwise the hedged request would only take capacity from other bundles.
+    /// Whether the instance should take over a bundle that has waited for `waited` elsewhere: it is idle, or is
+    /// responding and would be faster. Otherwise the hedged request would only take capacity from other bundles.
     pub(super) fn can_take_over(&self, work: usize, waited: Duration, now: Instant) -> bool {
         self.bundle_count == 0
             || (now - self.last_progress_at <= waited / 2 && self.time_to_finish(work, now) <= waited)

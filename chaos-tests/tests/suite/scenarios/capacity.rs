@@ -1,5 +1,5 @@
-//! Tests that gateways use the capacity of unequal validators and slow disks, and share it among clients. Nodes have the
-//! production limits. All times are simulated.
+//! Tests that gateways use the capacity of unequal validators and slow disks, and share it among clients. Nodes have
+//! the production limits. All times are simulated.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -73,8 +73,8 @@ impl Engine {
         }
     }
 
-    /// Plans a split for the reservations that the splits in flight do not cover. Each swap needs a position of its own,
-    /// so one split at a time would limit an account to [`SPLIT_OUTPUTS_MAX`] swaps per commit.
+    /// Plans a split for the reservations that the splits in flight do not cover. Each swap needs a position of its
+    /// own, so one split at a time would limit an account to [`SPLIT_OUTPUTS_MAX`] swaps per commit.
     fn plan_further_split(&self, id: QueueId, asset: AssetType) -> Option<(Selection, usize)> {
         let covered: usize = self.reservation_splits_by_asset.get(&asset)?.iter().sum();
         let uncovered =

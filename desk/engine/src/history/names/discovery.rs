@@ -102,8 +102,8 @@ impl NameRegistry {
         *self.key_scans.scanned_version.lock() = modified_at;
     }
 
-    /// Adds the parties whose keys have appeared in the key store, and returns whether there were any. Blocks on the key
-    /// service.
+    /// Adds the parties whose keys have appeared in the key store, and returns whether there were any. Blocks on the
+    /// key service.
     pub(super) fn add_new_parties(&self, state: &mut NameRegistryState) -> bool {
         let mut faults = Vec::new();
         let result = self.try_add_new_parties(state, &mut faults);
