@@ -40,19 +40,19 @@ def capacity_row(report: Report) -> list[object]:
     return [f"`{report['options']}`", *cores, report["attestation_lag_ms"]["p50"]]
 
 
-def stage_micros(minutes: list[Report], stage: str) -> float:
-    """The CPU time of one stage per transaction, as the mean over the nodes."""
-    nodes = [(it, times) for it in minutes for name, times in it["processes"].items() if name.startswith("node")]
-    seconds: float = sum(times[stage]["cpu_seconds"] for _, times in nodes if stage in times)
-    transactions: int = sum(minute["transactions"] for minute, _ in nodes)
+def stage_micros(minutes: list[Report], role: str, stage: str) -> float:
+    """The CPU time of one stage per transaction, as the mean over the processes of a role."""
+    processes = [(it, times) for it in minutes for name, times in it["processes"].items() if name.startswith(role)]
+    seconds: float = sum(times[stage]["cpu_seconds"] for _, times in processes if stage in times)
+    transactions: int = sum(minute["transactions"] for minute, _ in processes)
     return 1e6 * seconds / transactions
 
 
 def stages(report: Report) -> None:
     minutes = report["stages"]
     names = {stage for minute in minutes for times in minute["processes"].values() for stage in times}
-    rows = ([name, stage_micros(minutes, name)] for name in sorted(names))
-    table("CPU time of a node by stage", ["Stage", "µs per transaction"], rows)
+    rows = ([name, *(stage_micros(minutes, role, name) for role in ["node", "prover"])] for name in sorted(names))
+    table("CPU time per transaction by stage", ["Stage", "Node, µs", "Prover, µs"], rows)
 
 
 def endurance(report: Report) -> None:
