@@ -184,6 +184,12 @@ fn write_deployment(
              governors must sign each change (docs/runbooks/governors.md)",
         );
     }
+    if previous.as_ref().is_some_and(|it| it.is_formed && it.node_ids.len() > directory.deployment.node_ids.len()) {
+        warnings.push(
+            "the deployment has fewer nodes than before. Deploy it only if `seriatim admin members` no longer lists them, \
+             or for a restore. Then stop all their processes, and destroy their disks",
+        );
+    }
     let mut warnings: Vec<String> = warnings.into_iter().map(str::to_owned).collect();
     warnings.extend(storage.warnings(&directory.deployment));
     warnings.extend(offline::update_offline_directory(&directory, previous.is_none())?);

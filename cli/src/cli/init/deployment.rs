@@ -70,6 +70,9 @@ pub(in crate::cli) struct Deployment {
     pub(in crate::cli) node_ids: Vec<u64>,
     /// The number of nodes that initially formed the cluster. Any further nodes in `node_ids` joined later.
     pub(super) founders: usize,
+    /// The ids of replaced and removed nodes. Ids up to `founders` are omitted, because the first nodes had them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) retired_node_ids: BTreeSet<u64>,
     pub(super) hosts: Vec<String>,
     pub(super) extra_names: Vec<String>,
     pub(super) namespace: String,
@@ -241,6 +244,23 @@ impl Deployment {
         let shortest = Duration::from_millis(KEEP_HISTORY_MS_MIN);
         let time = time.filter(|time| *time >= shortest && parsers::check_duration_limit(*time).is_ok());
         time.with_context(|| format!("--keep-history must be a duration such as 12h or 30days (not `m`: write min or month), from {shortest:?} to a million years, or `everything`")).map(Some)
+    }
+
+    /// The ids that this deployment's nodes have or are known to have had.
+    pub(super) fn used_node_ids(&self) -> BTreeSet<u64> {
+        let first_ids = (1..).take(self.founders);
+        first_ids.chain(self.node_ids.iter().chain(&self.retired_node_ids).copied()).collect()
+    }
+
+    /// Replaces the node ids of a formed cluster, and retires those that are no longer listed.
+    pub(super) fn set_node_ids(&mut self, ids: Vec<u64>) {
+        let mut retired = self.used_node_ids();
+        self.founders = self.founders.min(ids.len());
+        self.node_ids = ids;
+        self.retired_node_ids.clear();
+        let implied = self.used_node_ids();
+        retired.retain(|id| !implied.contains(id));
+        self.retired_node_ids = retired;
     }
 
     /// The host names of the nodes within the cluster.

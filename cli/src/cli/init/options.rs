@@ -1,5 +1,6 @@
 //! The options of `seriatim init`, and how they create or change a deployment.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
@@ -67,7 +68,7 @@ pub(super) struct DeploymentOptions {
     /// For Helm: the Kubernetes namespace [default: seriatim]
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
-    /// After a node replacement or a restore: the ids of all nodes, in the order of their containers, pods or hosts
+    /// After a membership change or a restore: the ids of all nodes, in the order of their containers, pods or hosts
     #[arg(long, value_name = "ID,…", value_delimiter = ',', conflicts_with = "nodes")]
     node_ids: Vec<u64>,
     /// Do not use TLS. Anybody who can reach a node can then administer the cluster
@@ -164,8 +165,8 @@ impl DeploymentOptions {
         // Work out which option the edited node ids correspond to: `--nodes` if changing the node count produces those
         // ids, and otherwise `--node-ids`.
         let mut resized_deployment = deployment.clone();
-        options.apply_node_options(&mut resized_deployment)?;
-        if resized_deployment.node_ids != edited.node_ids {
+        let is_resized = options.apply_node_options(&mut resized_deployment).is_ok();
+        if !is_resized || resized_deployment.node_ids != edited.node_ids {
             options.node_ids = edited.node_ids;
         }
         options.apply_node_options(&mut deployment)?;
@@ -227,6 +228,7 @@ impl DeploymentOptions {
             platform,
             node_ids: vec![1, 2, 3],
             founders: 3,
+            retired_node_ids: BTreeSet::new(),
             hosts: Vec::new(),
             extra_names: Vec::new(),
             namespace: "seriatim".to_owned(),
@@ -273,31 +275,43 @@ impl DeploymentOptions {
     fn apply_node_options(&self, deployment: &mut Deployment) -> anyhow::Result<()> {
         let hosts = normalise_host_names(&self.hosts);
         let count = self.nodes.map(usize::from).or((!hosts.is_empty()).then_some(hosts.len()));
-        if !hosts.is_empty() {
-            deployment.hosts = hosts;
-        }
-        let (before, highest) = (deployment.node_ids.len(), deployment.node_ids.iter().copied().max().unwrap_or(0));
+        let before = deployment.node_ids.len();
+        let used_ids = deployment.used_node_ids();
         if !self.node_ids.is_empty() && self.node_ids != deployment.node_ids {
-            for (slot, id) in self.node_ids.iter().enumerate() {
+            let new_ids =
+                self.node_ids.iter().enumerate().filter(|(slot, id)| deployment.node_ids.get(*slot) != Some(id));
+            for (_, id) in new_ids {
                 ensure!(
-                    deployment.node_ids.get(slot) == Some(id) || *id > highest,
-                    "node ids must never be reused: keep each id in its position, or replace it with one above {highest}"
+                    !used_ids.contains(id),
+                    "node ids must never be reused or moved, and {id} has been used: keep each id in its position, or \
+                     replace it with a new one.{}",
+                    if deployment.retired_node_ids.contains(id) {
+                        " If that node never started, remove its id from `retired-node-ids` in deployment.toml"
+                    } else {
+                        " Only the last two nodes can be removed"
+                    }
                 );
             }
-            deployment.node_ids.clone_from(&self.node_ids);
+            deployment.set_node_ids(self.node_ids.clone());
+            deployment.hosts.truncate(self.node_ids.len());
             (deployment.is_formed, deployment.initialize_until) = (true, None);
         } else if let Some(count) = count {
+            // A repeated command line from before the cluster grew must not remove nodes.
+            ensure!(
+                count >= before || !deployment.is_formed,
+                "the cluster has {before} nodes. To shrink it, remove the last nodes with `seriatim admin remove`, and \
+                 list the remaining ids with --node-ids (docs/runbooks/members.md)"
+            );
+            let highest = used_ids.last().copied().unwrap_or(0);
             deployment.node_ids.extend((highest + 1..).take(count.saturating_sub(before)));
             deployment.node_ids.truncate(count);
         }
-        let after = deployment.node_ids.len();
-        if !deployment.is_formed {
-            deployment.founders = after;
+        if !hosts.is_empty() {
+            deployment.hosts = hosts;
         }
-        ensure!(
-            after >= before || !deployment.is_formed,
-            "the cluster has {before} nodes, and this command does not remove any. See docs/runbooks/members.md"
-        );
+        if !deployment.is_formed {
+            deployment.founders = deployment.node_ids.len();
+        }
         Ok(())
     }
 }

@@ -131,8 +131,7 @@ pub(super) fn assign_voters_to_hosts(
         return Ok(());
     }
     voters.values_mut().for_each(|address| address.truncate(address.rfind(':').unwrap_or(address.len())));
-    deployment.node_ids.resize(voters.len(), 0);
-    deployment.founders = deployment.founders.min(voters.len());
+    deployment.set_node_ids(voters.keys().copied().collect());
     let mut hosts = deployment.node_hosts();
     hosts.resize(voters.len(), String::new());
     // Leave existing hosts at their positions in the host list, and fill only vacant positions with new hosts. The

@@ -51,15 +51,20 @@ struct RequiredCertificate {
 
 /// Lists the TLS certificates that a deployment needs.
 ///
-/// `with_desk_hosts` decides whether the desk's certificate in a Debian package deployment must list the host names.
-/// Passing `false` keeps certificates from release 0.4.0 in use until their renewal.
-fn required_certificates(deployment: &Deployment, with_desk_hosts: bool) -> Vec<RequiredCertificate> {
+/// `with_optional_names` adds the names that earlier releases omitted: the hosts for a package deployment's desk, and
+/// further forms of a Kubernetes Service's name. Passing `false` keeps their certificates in use until their renewal.
+fn required_certificates(deployment: &Deployment, with_optional_names: bool) -> Vec<RequiredCertificate> {
     if !deployment.tls {
         return Vec::new();
     }
-    // Include each Kubernetes Service's namespace-qualified name, because clients may connect by either name.
+    // Clients can reach a Kubernetes Service by any of these forms of its name.
+    let namespace = &deployment.namespace;
+    let mut suffixes = vec![String::new(), format!(".{namespace}.svc")];
+    if with_optional_names {
+        suffixes.extend([format!(".{namespace}"), format!(".{namespace}.svc.cluster.local")]);
+    }
     let with_qualified = |names: &[&str]| -> Vec<String> {
-        names.iter().flat_map(|name| [(*name).to_owned(), format!("{name}.{}.svc", deployment.namespace)]).collect()
+        names.iter().flat_map(|name| suffixes.iter().map(move |suffix| format!("{name}{suffix}"))).collect()
     };
     let is_helm = deployment.platform == Platform::Helm;
     let mut certificates = Vec::new();
@@ -69,17 +74,19 @@ fn required_certificates(deployment: &Deployment, with_desk_hosts: bool) -> Vec<
         certificates.push(RequiredCertificate { name: format!("node-{slot}"), role: Role::Node(*id), hosts });
     }
     let mut desk = if is_helm { with_qualified(&["seriatim-desk"]) } else { vec!["desk".to_owned()] };
-    if deployment.platform == Platform::Package && with_desk_hosts {
+    if deployment.platform == Platform::Package && with_optional_names {
         desk.extend(deployment.hosts.iter().chain(&deployment.extra_names).cloned());
     }
-    let peers = deployment
-        .prover_key_files_and_hosts()
-        .into_iter()
-        .filter(|_| deployment.second_prover)
-        .map(|(_, host)| host.to_owned());
+    let peers = deployment.prover_key_files_and_hosts().into_iter().filter(|_| deployment.second_prover);
+    let peers: Vec<&str> = peers.map(|(_, host)| host).collect();
+    let prover = if is_helm && with_optional_names {
+        with_qualified(&peers)
+    } else {
+        peers.into_iter().map(str::to_owned).collect()
+    };
     let non_node_certificates = [
         ("validator", Role::Validator, Vec::new()),
-        ("prover", Role::Prover, peers.collect()),
+        ("prover", Role::Prover, prover),
         ("desk", Role::Desk, desk),
         ("backups", Role::Operator, Vec::new()),
         ("operator", Role::Operator, Vec::new()),
@@ -139,7 +146,7 @@ pub(super) fn ensure_certificates(
     // and the new CA.
     let trusted_ca_pem = directory.read(CA_CERTIFICATE_FILE)?;
     to_issue.iter().try_for_each(|it| directory.write(&format!("secrets/tls/{}/ca.crt", it.name), &trusted_ca_pem))?;
-    // Find the certificates to reissue. A desk certificate without host names is reissued only if the CA key is
+    // Find the certificates to reissue. A certificate without the optional names is reissued only if the CA key is
     // available and `offline/deployment` exists, which implies release 0.5.0 or later.
     let mut outdated_certificates = required_certificates(
         &directory.deployment,

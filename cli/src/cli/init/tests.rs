@@ -231,7 +231,69 @@ fn new_node_ids_get_certificates_and_can_never_form_a_second_ledger() {
     assert_eq!(node().members.to_string(), "1=a:7400,3=c:7400,4=b:7400");
     assert!(operator.init_error("--node-ids 1,2,3").contains("never be reused"));
     assert_eq!(operator.init("--hosts a,b,c,d,e").directory.deployment.node_ids, [1, 4, 3, 5, 6]);
-    assert!(operator.init_error("--hosts a,b,c").contains("does not remove"));
+    assert!(operator.init_error("--hosts a,b,c").contains("list the remaining ids with --node-ids"));
+}
+
+#[test]
+fn a_cluster_shrinks_to_its_first_three_nodes_and_never_reuses_the_other_ids() {
+    let package = PACKAGE_OPTIONS.replace("a,b,c", "a,b,c,d,e");
+    for line in [HELM_OPTIONS, &format!("{COMPOSE_OPTIONS} --nodes 5"), &package] {
+        let operator = TestOperator::new();
+        operator.init(line).directory.mark_cluster_formed().unwrap();
+        assert!(operator.init_error("--node-ids 1,2,5").contains("Only the last two nodes can be removed"));
+        let summary = operator.init("--node-ids 1,2,3");
+        assert!(summary.warnings.concat().contains("fewer nodes"));
+        let deployment = summary.directory.deployment;
+        assert_eq!((deployment.node_hosts().len(), deployment.founders), (3, 3));
+        assert_eq!(deployment.prover_key_files_and_hosts().len(), 2);
+        assert!(operator.init_error("--node-ids 1,2,3,4,5").contains("4 has been used"));
+        let grow = if line == package { "--hosts a,b,c,d,e" } else { "--nodes 5" };
+        assert_eq!(operator.init(grow).directory.deployment.node_ids, [1, 2, 3, 6, 7]);
+
+        let edited = operator.read("deployment.toml").replace("[1, 2, 3, 6, 7]", "[1, 2, 3]");
+        fs::write(operator.path("deployment.toml"), edited.replace(", \"d\", \"e\"", "")).unwrap();
+        assert!(operator.init("").directory.deployment.retired_node_ids.into_iter().eq(4..=7));
+    }
+}
+
+#[test]
+fn only_node_ids_that_were_used_are_refused() {
+    let operator = TestOperator::new();
+    operator.init(COMPOSE_OPTIONS);
+    operator.init("--node-ids 1,6,3");
+    assert!(!operator.read("deployment.toml").contains("retired"), "earlier releases cannot read the file");
+    operator.init("--node-ids 1,9,3");
+    for id in [2, 6] {
+        assert!(operator.init_error(&format!("--node-ids 1,9,3,4,{id}")).contains(&format!("{id} has been used")));
+    }
+    assert_eq!(operator.init("--node-ids 1,9,3,4,5").issued_certificates, ["node-4", "node-5"]);
+    fs::write(operator.path("deployment.toml"), operator.read("deployment.toml").replace("[6]", "[]")).unwrap();
+    assert_eq!(operator.init("--node-ids 1,9,3,4,6").issued_certificates, ["node-5"]);
+}
+
+#[test]
+fn certificates_have_every_form_of_a_service_name_but_earlier_ones_stay_usable() {
+    let operator = TestOperator::new();
+    let directory = operator.init(&format!("{HELM_OPTIONS} --namespace pay")).directory;
+    let has_names = |certificate: &str, service: &str| {
+        let names = ["", ".pay", ".pay.svc", ".pay.svc.cluster.local"].map(|suffix| format!("{service}{suffix}"));
+        tls::is_valid_for_names(&operator.path(&format!("secrets/tls/{certificate}/tls.crt")), &names)
+    };
+    assert!(has_names("node-2", "seriatim") && has_names("node-2", "seriatim-node-2.seriatim-nodes"));
+    assert!(has_names("desk", "seriatim-desk") && has_names("prover", "seriatim-prover-2"));
+
+    // Simulate the certificate of release 0.5.0.
+    let desk = operator.path("secrets/tls/desk");
+    fs::remove_dir_all(&desk).unwrap();
+    let names = ["seriatim-desk", "seriatim-desk.pay.svc"].map(str::to_owned);
+    let authority = tls::Authority::open(&operator.path("offline/authority")).unwrap();
+    authority.issue(tls::Role::Desk, &names, 365 * DAY, &desk, "tls").unwrap();
+    let offline_storage = operator.0.path().join("safe");
+    fs::rename(operator.path("offline"), &offline_storage).unwrap();
+    assert!(operator.init("").issued_certificates.is_empty());
+    assert!(directory.certificate_expiries().iter().all(|(_, expiry)| expiry.is_some()));
+    fs::rename(offline_storage, operator.path("offline")).unwrap();
+    assert_eq!(operator.init("").issued_certificates, ["desk"]);
 }
 
 #[test]
@@ -293,7 +355,7 @@ fn file_edits_are_validated_like_options_and_comments_are_preserved() {
         ("\"compose\"", "\"helm\"", "`platform` cannot change"),
         ("formed = true", "formed = false", "`formed` cannot change"),
         ("[1, 2, 3]", "[2, 1, 3]", "never be reused"),
-        ("[1, 2, 3]", "[]", "does not remove any"),
+        ("[1, 2, 3]", "[]", "the cluster has 3 nodes"),
         ("endpoints = []", "endpoints = [\"a'b:1\"]", "not an address"),
         ("\"seriatim\"", "\"ns-\"", "not end with a hyphen"),
     ] {
