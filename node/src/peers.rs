@@ -20,6 +20,7 @@ mod admission;
 mod first_election;
 mod transport;
 mod search;
+mod self_probe;
 mod advertised;
 mod registrar;
 mod removal;

@@ -35,6 +35,7 @@ impl Exclusion {
     #[must_use]
     pub fn operator_advice(self, node: NodeId) -> String {
         match self {
+            // The Helm chart's rollout guard recognises a removed node by the start of this message.
             Self::Removed => format!(
                 "node {node} {self}. Confirm that with `seriatim admin members` on a running member. If the node is \
                  still listed, or no member is running, keep its data and run `seriatim admin undo-removal --data-dir \

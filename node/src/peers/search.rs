@@ -18,6 +18,7 @@ use state::NodeStart;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::envelope::Envelope;
+use super::self_probe::{Reachability, SelfProbe};
 use super::{Exclusion, PeerState, Peers};
 use crate::handshake::Handshake;
 
@@ -28,8 +29,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const PROBE_ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// The pause between rounds of probes while the first election is waiting for a voter.
 const FIRST_ELECTION_PROBE_PAUSE: Duration = Duration::from_millis(50);
-/// The delay after which a node without a leader checks, once, that it is reachable at its advertised address.
-const SELF_PROBE_DELAY: Duration = Duration::from_secs(2);
 /// The interval between rounds of probes in a healthy cluster.
 const HEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the leader waits for a new address to be committed.
@@ -263,8 +262,7 @@ impl Peers {
     /// learns of its removal. Never returns.
     pub(super) async fn probe_members(self, sequencer: Sequencer) {
         let mut next_full_round = Instant::now();
-        // Delay the self-probe, because this node's own server does not respond immediately after startup.
-        let mut self_probe_due = Some(Instant::now() + SELF_PROBE_DELAY);
+        let mut self_probe = SelfProbe::new(Instant::now());
         loop {
             let is_full = Instant::now() >= next_full_round;
             let has_leader = sequencer.has_active_leader();
@@ -284,10 +282,19 @@ impl Peers {
                 let non_members = self.0.options.configured_members.iter().filter(|(node, _)| is_non_member(**node));
                 join_all(non_members.map(|(node, address)| self.probe(*node, address))).await;
             }
-            let is_due = self_probe_due.take_if(|due| Instant::now() >= *due && !has_leader).is_some();
-            if is_due && !self.is_self_reachable_at(&self.0.options.address).await {
+            if !has_leader && self_probe.is_due(Instant::now()) {
                 let address = &self.0.options.address;
-                tracing::warn!(%address, "the other nodes cannot reach this node at this address: correct --advertise or --members");
+                match self_probe.record(address, self.is_self_reachable_at(address).await, Instant::now()) {
+                    Reachability::Reachable => {}
+                    Reachability::AwaitingDns => {
+                        tracing::info!(%address, "this node's name does not lead to it yet; waiting for DNS to update");
+                    }
+                    Reachability::Unreachable => tracing::warn!(
+                        %address,
+                        "the other nodes cannot reach this node at this address: check DNS and firewalls, or correct \
+                         --advertise or --members"
+                    ),
+                }
             }
             if is_full {
                 next_full_round = Instant::now() + HEALTHY_PROBE_INTERVAL;
