@@ -34,10 +34,10 @@ pub(crate) struct HealthArguments {
     /// The health probe to query
     #[arg(value_enum, default_value_t = HealthProbe::Ready)]
     probe: HealthProbe,
-    /// Address at which the process serves HTTP; a wildcard address means this machine [default: 127.0.0.1:7480, or
+    /// HOST:PORT at which the process serves HTTP; a wildcard address means this machine [default: 127.0.0.1:7480, or
     /// else a node of `seriatim dev`]
-    #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS")]
-    http: Option<SocketAddr>,
+    #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS", value_parser = parse_http_address)]
+    http: Option<String>,
     /// Repeat the check until it succeeds, for at most this long; useful after a restart
     #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = super::parsers::parse_duration, default_value = "0s")]
     within: Duration,
@@ -65,15 +65,15 @@ pub(crate) async fn run(arguments: HealthArguments) -> anyhow::Result<ExitCode> 
     };
 
     let identity = arguments.tls.anonymous_identity()?;
-    // Skip TLS host name verification, because the process is on this machine.
+    // Skip TLS host name verification, because certificates do not list a process's IP addresses.
     let trust = identity.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let deadline = Instant::now() + arguments.within;
     loop {
-        let address = match arguments.http {
-            Some(address) => local_connect_address(address).to_string(),
-            None => default_address(trust).await.to_owned(),
+        let address = match &arguments.http {
+            Some(address) => address,
+            None => default_address(trust).await,
         };
-        let attempt = timeout(RESPONSE_TIMEOUT, get(trust, &address, path)).await;
+        let attempt = timeout(RESPONSE_TIMEOUT, get(trust, address, path)).await;
         let response = attempt.with_context(|| format!("{address} did not respond")).flatten();
         let is_healthy = response.as_ref().is_ok_and(|(status, _)| status.is_success());
         if !is_healthy && Instant::now() < deadline {
@@ -104,9 +104,37 @@ async fn default_address(trust: ServerTrust<'_>) -> &'static str {
     standard_address
 }
 
+fn parse_http_address(text: &str) -> Result<String, &'static str> {
+    if let Ok(address) = text.parse() {
+        return Ok(local_connect_address(address).to_string());
+    }
+    let authority = text.parse::<hyper::http::uri::Authority>().ok();
+    let is_valid = authority.is_some_and(|it| it.port_u16().is_some() && !it.host().is_empty());
+    is_valid.then(|| text.to_owned()).ok_or("write HOST:PORT, such as 127.0.0.1:7480")
+}
+
 /// The address at which this machine reaches a process that listens at `listen`.
 fn local_connect_address(listen: SocketAddr) -> SocketAddr {
     let loopback: IpAddr = if listen.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
     let host = if listen.ip().is_unspecified() { loopback } else { listen.ip() };
     SocketAddr::new(host, listen.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_http_address;
+
+    #[test]
+    fn the_address_is_a_listening_address_or_a_host_name_with_a_port() {
+        for (text, expected) in [
+            ("0.0.0.0:7480", Some("127.0.0.1:7480")),
+            ("[::]:7480", Some("[::1]:7480")),
+            ("node-1.nodes:7480", Some("node-1.nodes:7480")),
+            ("node-1", None),
+            (":7480", None),
+            ("http://node-1:7480", None),
+        ] {
+            assert_eq!(parse_http_address(text).ok().as_deref(), expected, "{text}");
+        }
+    }
 }
