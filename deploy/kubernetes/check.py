@@ -33,6 +33,7 @@ CONNECTIONS = [
     ("desk", "node", 7400),
     ("backups", "node", 7400),
     ("admission", "node", 7400),
+    ("admission", "node", 7480),
     ("workload", "node", 7400),
 ]
 SHORT_NAMES = {"hpa": "horizontalpodautoscaler", "pdb": "poddisruptionbudget", "pvc": "persistentvolumeclaim"}
@@ -387,6 +388,11 @@ def main(path):
     plain = named.get(("PodMonitor", "seriatim-backups"), {}).get("spec", {}).get("podMetricsEndpoints", [])
     with_tls = [it for it in endpoints if not any(it is other for other in plain)]
     secured.update(it.get("scheme") == "https" and "ca" in it["tlsConfig"] for it in with_tls)
+    # Istio goes by a port's name unless it has an application protocol.
+    ports = [port for it in of_kind("Service") for port in it["spec"]["ports"]]
+    secured.update(it.get("appProtocol", it["name"]).startswith(("https", "tls")) for it in ports)
+    served = {it["name"] for it in named["Service", "seriatim"]["spec"]["ports"] + service["ports"]}
+    require(served == {"grpc", "http"}, f"released monitors and routes do not select the ports {served}")
     labels = {tuple(it["targetLabel"] for it in endpoint["relabelings"]) for endpoint in endpoints}
     require(len(labels) <= 1, f"series of nodes and workers have different labels: {labels}")
     job = named["Job", "seriatim-admission"]["spec"]["template"]["spec"]

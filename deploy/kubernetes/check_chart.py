@@ -27,8 +27,8 @@ TOOL_SPECIFIC = re.compile(
     r"|annotations:( \{helm.sh/resource-policy|(\n *checksum/.*)+)).*\n",
     re.MULTILINE,
 )
-# Kustomize appends a hash to generated objects, and the chart appends the revision to the Job.
-SUFFIX = re.compile(r"([nN]ame: (cluster|beginning|nodes|backups|\w+-key|seriatim-admission))-(\w{10}|1)$", re.MULTILINE)
+# Kustomize appends a hash to generated objects, and `helm template` appends one to the Job.
+SUFFIX = re.compile(r"([nN]ame: (cluster|beginning|nodes|backups|\w+-key|seriatim-admission))-\w{10}$", re.MULTILINE)
 BACKUPS = "backups.repository=s3://bucket/new"
 NEW_IDS = "initialize=false," + ",".join(f"nodes.numbers.seriatim-node-{pod}={pod + 10}" for pod in range(1, 6))
 RESTORE = f"{BACKUPS},{NEW_IDS},restore.from=s3://bucket/old"
@@ -63,7 +63,7 @@ REFUSED = {
     f"{BACKUPS},backups.continueFrom=s3://bucket/old": "set backups.keepLog",
     "restore.hold=true": "need restore.from",
 }
-NODE, VALIDATOR, PROVER, JOB = "seriatim-node", "seriatim-validator", "seriatim-prover", "seriatim-admission-1"
+NODE, VALIDATOR, PROVER, JOB = "seriatim-node", "seriatim-validator", "seriatim-prover", "seriatim-admission"
 DESK, BACKUP = "seriatim-desk", "seriatim-backups"
 # Values, and the workloads whose pods they replace.
 RESTARTED = {
@@ -92,12 +92,12 @@ def comparable(text):
 
 
 def pods(*arguments):
-    objects = by_name(helm_template(f"--set=desk.enabled=true,{BACKUPS}", *arguments))
+    objects = by_name(SUFFIX.sub(r"\1", helm_template(f"--set=desk.enabled=true,{BACKUPS}", *arguments)))
     return {name: it["spec"]["template"] for (_, name), it in objects.items() if "template" in it.get("spec", {})}
 
 
 def rendered(values):
-    return by_name(helm_template(f"--set={values}"))
+    return by_name(SUFFIX.sub(r"\1", helm_template(f"--set={values}")))
 
 
 def secret_faults():
@@ -149,7 +149,7 @@ def prover_faults() -> Iterator[str]:
 def restore_faults():
     for values, expected in {
         RESTORE: {VALIDATOR, "seriatim-restore"},
-        f"{BACKUPS},{NEW_IDS},{STATE}": {VALIDATOR, NODE},
+        f"{BACKUPS},{NEW_IDS},{STATE}": {VALIDATOR, NODE, "seriatim-join"},
         f"{BACKUPS},{NEW_IDS}": {VALIDATOR, NODE, PROVER, BACKUP, JOB},
     }.items():
         specs = {name: it["spec"] for (_, name), it in rendered(values).items() if "template" in it.get("spec", {})}
@@ -160,6 +160,10 @@ def restore_faults():
         job = pods(f"--set={RESTORE},restore.hold=true,restore.until={until}")["seriatim-restore"]
         if not {"--id=11", "--hold", f"--until={until}"} <= set(job["spec"]["containers"][0]["args"]):
             yield f"the restore does not get the id, the hold or {until}"
+    join = pods(f"--set={NEW_IDS},{STATE}")["seriatim-join"]["spec"]
+    joined = [it["args"][2:] for it in join["initContainers"][1:] + join["containers"]]
+    if joined != [[f"1{pod}", f"seriatim-node-{pod}.seriatim-nodes:7400"] for pod in range(2, 6)]:
+        yield f"the restore joins {joined}"
     limit = "--set=initializeUntil=2026-12-24T17:30:00Z"
     if pods(limit) != pods(limit, "--set=initialize=false,nodes.members={1,6,3,4,5},nodes.numbers.seriatim-node-2=6"):
         yield "with initializeUntil, replacing a node restarts other pods"
@@ -185,7 +189,7 @@ def faults(builds):
                 yield f"{values} is refused for another reason: {error}"
     before = pods()
     for values, expected in RESTARTED.items():
-        changed = {name for name, pod in pods(f"--set={values}").items() if pod != before[name]}
+        changed = {name for name, pod in pods(f"--set={values}").items() if pod != before.get(name, pod)}
         if changed != expected:
             yield f"{values} restarts {changed} instead of {expected}"
 

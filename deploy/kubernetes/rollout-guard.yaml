@@ -13,25 +13,71 @@ spec:
     objectSelector:
       matchLabels: {app.kubernetes.io/name: seriatim, app.kubernetes.io/component: node}
   matchConditions:
-    - name: replaces-pods
-      expression: object.spec.template != oldObject.spec.template
     - name: not-overridden
       expression: object.metadata.?annotations[?'seriatim/force-rollout'].orValue('') != 'true'
   variables:
     - name: ready
       expression: oldObject.status.?readyReplicas.orValue(0)
+    - name: remaining
+      expression: '[object.spec.replicas, oldObject.spec.replicas].min()'
     # Five nodes tolerate one unready node besides the one being replaced. One is also allowed during an update, because it
     # is usually the node being replaced and a rollback must remain possible.
     - name: spare
       expression: >-
-        oldObject.spec.replicas >= 5 ||
+        variables.remaining >= 5 ||
         oldObject.status.?updatedReplicas.orValue(0) < oldObject.spec.replicas ? 1 : 0
   validations:
     # Without any ready node there is no settlement to protect.
-    - expression: variables.ready == 0 || variables.ready + variables.spare >= oldObject.spec.replicas
+    - expression: >-
+        object.spec.template == oldObject.spec.template ||
+        variables.ready == 0 || variables.ready + variables.spare >= variables.remaining
       message: >-
         too few nodes are ready, so replacing pods could stop settlement. Wait and apply again, or annotate the StatefulSet
         with seriatim/force-rollout=true
+    # The chart refuses this too, but not under `helm template` or `helm rollback`.
+    - expression: >-
+        oldObject.metadata.?annotations[?'seriatim/restore'].orValue('') != 'needs-hash' ||
+        object.metadata.?annotations[?'seriatim/restore'].hasValue()
+      message: >-
+        a restore is in progress. Set restore.acceptState to its state hash, or annotate the StatefulSet with
+        seriatim/force-rollout=true to abandon it
+---
+# Refuses fewer replicas if that stops a node that may be a voter. It is evaluated once for each node's pod.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: seriatim-voters
+spec:
+  paramKind: {apiVersion: v1, kind: Pod}
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [apps], apiVersions: [v1], resources: [statefulsets, statefulsets/scale], resourceNames: [seriatim-node], operations: [UPDATE]}
+      # The chart's hook.
+      - {apiGroups: [""], apiVersions: [v1], resources: [configmaps], resourceNames: [seriatim-replicas], operations: [CREATE]}
+  matchConditions:
+    - name: is-a-node
+      expression: params.metadata.name.matches('^seriatim-node-[0-9]+$')
+    - name: not-overridden
+      expression: >-
+        object.metadata.?annotations[?'seriatim/force-rollout'].orValue('') != 'true' &&
+        params.metadata.?annotations[?'seriatim/force-rollout'].orValue('') != 'true'
+    - name: has-fewer-replicas
+      expression: oldObject == null || object.spec.?replicas.orValue(0) < oldObject.spec.?replicas.orValue(0)
+  variables:
+    - name: replicas
+      expression: 'oldObject == null ? int(object.data.replicas) : object.spec.?replicas.orValue(0)'
+    # A removed node says so whenever it refuses to start.
+    - name: isRemoved
+      expression: >-
+        params.status.?containerStatuses.orValue([]).exists(container, !container.ready &&
+        container.state.?terminated.or(container.lastState.?terminated).?message.orValue('')
+        .contains('was removed from the cluster. Confirm that'))
+  validations:
+    # Stopping all nodes leaves the membership intact.
+    - expression: variables.replicas == 0 || int(params.metadata.name.split('-')[2]) <= variables.replicas || variables.isRemoved
+      messageExpression: >-
+        'this would stop ' + params.metadata.name + ', which may be a voter. Run `seriatim admin remove` and wait until the
+        node has exited, or annotate the pod with seriatim/force-rollout=true'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -40,3 +86,15 @@ metadata:
 spec:
   policyName: seriatim-rollout
   validationActions: [Deny]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: seriatim-voters
+spec:
+  policyName: seriatim-voters
+  validationActions: [Deny]
+  paramRef:
+    selector:
+      matchLabels: {app.kubernetes.io/name: seriatim, app.kubernetes.io/component: node}
+    parameterNotFoundAction: Allow

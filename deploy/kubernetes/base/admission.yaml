@@ -47,7 +47,6 @@ spec:
             capabilities: {drop: [ALL]}
           args: [admin, add-validator, --patience, 30min, --key-file, /keys/validator/validator.key]
           env:
-            # The Service instead of a list of nodes, so that growing the cluster does not change the Job.
             - {name: SERIATIM_ENDPOINTS, value: "seriatim:7400"}
           volumeMounts:
             - {name: validator-key, mountPath: /keys/validator, readOnly: true}
@@ -67,7 +66,6 @@ spec:
             capabilities: {drop: [ALL]}
           args: [admin, add-prover, --patience, 30min, --key-file, /keys/prover/prover.key]
           env:
-            # The Service instead of a list of nodes, so that growing the cluster does not change the Job.
             - {name: SERIATIM_ENDPOINTS, value: "seriatim:7400"}
           volumeMounts:
             - {name: prover-key, mountPath: /keys/prover, readOnly: true}

@@ -27,8 +27,8 @@ spec:
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/component: node}
   ports:
-    - {name: grpc, port: 7400, targetPort: grpc}
-    - {name: http, port: 7480, targetPort: http}
+    - {name: grpc, port: 7400, targetPort: grpc, appProtocol: kubernetes.io/h2c}
+    - {name: http, port: 7480, targetPort: http, appProtocol: http}
 ---
 # Clients reach only ready nodes.
 apiVersion: v1
@@ -42,7 +42,7 @@ spec:
   selector: {app.kubernetes.io/component: node}
   ports:
     - {name: grpc, port: 7400, targetPort: grpc, appProtocol: kubernetes.io/h2c}
-    - {name: http, port: 7480, targetPort: http}
+    - {name: http, port: 7480, targetPort: http, appProtocol: http}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -111,6 +111,8 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           args: [node]
+          # Puts the reason for a failure into the pod's status, where the rollout guard reads it.
+          terminationMessagePolicy: FallbackToLogsOnError
           envFrom:
             - configMapRef: {name: cluster}
             - configMapRef: {name: beginning}

@@ -9,13 +9,14 @@ initialize: true
 # A UTC time, such as 2027-03-31T12:00:00Z, after which `initialize` has no effect. If it is set, changes of `initialize` and
 # `nodes.members` apply at each node's next start instead of restarting the nodes.
 initializeUntil: ""
-# Whether the ledger has governors. A joining node then never accepts the ledger's state from a single member.
+# Whether the ledger has governors. A joining node then never accepts the ledger's state from a single member, and a
+# restore cannot continue without its state hash.
 governed: false
 
 # Secrets to create, as {SECRET-NAME: {FILE: content}}. They survive `helm uninstall`. Any secret that the values below name
 # can be listed here or created separately.
 secrets: {}
-# Install a cluster-scoped admission policy that refuses to restart this ledger's nodes while too few are ready.
+# Install cluster-scoped admission policies that refuse to restart this ledger's nodes while too few are ready, and to stop voters.
 rolloutGuard: false
 
 image:
@@ -147,7 +148,7 @@ desk:
     requests: {cpu: 250m, memory: 256Mi}
     limits: {cpu: "2", memory: 2Gi}
 
-# The Job that admits the validator and prover keys to the ledger.
+# The Jobs that admit the validator and prover keys to the ledger, join the nodes after a restore, and check a new image.
 admission:
   resources:
     requests: {cpu: 50m, memory: 64Mi}

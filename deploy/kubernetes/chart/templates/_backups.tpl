@@ -1,8 +1,3 @@
-{{/* Not empty during a restore, when only the nodes and the validators may use the ledger. */}}
-{{- define "seriatim.restoring" -}}
-{{ (.Values.restore).from }}{{ (.Values.restore).acceptState }}
-{{- end }}
-
 {{/* The settings of the backup process. */}}
 {{- define "seriatim.settings.backups" -}}
 {{- with .Values.backups -}}

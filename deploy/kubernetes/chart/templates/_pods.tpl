@@ -98,3 +98,25 @@ resources:
 {{- define "seriatim.provers" -}}
 prover{{ if .Values.prover.secondKeySecret }}, prover-2{{ end }}
 {{- end }}
+
+{{/* The `env` and `volumeMounts` of a container that runs an operator's command. Arguments: the root, and a node's address. */}}
+{{- define "seriatim.operator" -}}
+{{- $values := (first .).Values -}}
+env:
+  - {name: SERIATIM_ENDPOINTS, value: {{ last . | quote }}}
+  {{- if $values.tls.enabled }}
+  {{- include "seriatim.tlsEnv" "/tls/tls" | nindent 2 }}
+  {{- end }}
+  {{- with $values.admission.extraEnv }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+volumeMounts:
+  {{- if $values.tls.enabled }}
+  - {name: tls, mountPath: /tls, readOnly: true}
+  {{- end }}
+{{- end }}
+
+{{/* Not empty if Helm installs the chart itself. `helm template` cannot read the cluster. */}}
+{{- define "seriatim.isRelease" -}}
+{{- if lookup "batch/v1" "Job" .Release.Namespace "" }}true{{ end }}
+{{- end }}

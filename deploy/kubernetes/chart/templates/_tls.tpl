@@ -3,6 +3,20 @@
 httpGet: {path: /health/{{ last . }}, port: http{{ if (first .).Values.tls.enabled }}, scheme: HTTPS{{ end }}}
 {{- end }}
 
+{{/*
+The application protocol of a Service's port `http`. A service mesh would otherwise conclude from the name that the port carries
+plain text. The names cannot change, because monitors and routes select them.
+*/}}
+{{- define "seriatim.httpProtocol" -}}
+{{ .Values.tls.enabled | ternary "https" "http" }}
+{{- end }}
+
+{{/* The ports of a Service that selects the nodes. */}}
+{{- define "seriatim.nodePorts" -}}
+- {name: grpc, port: 7400, targetPort: grpc, appProtocol: {{ .Values.tls.enabled | ternary "https" "kubernetes.io/h2c" }}}
+- {name: http, port: 7480, targetPort: http, appProtocol: {{ include "seriatim.httpProtocol" . }}}
+{{- end }}
+
 {{/* The variables that name a process's certificate. Argument: its path without the extension. */}}
 {{- define "seriatim.tlsEnv" -}}
 - {name: SERIATIM_TLS_CA, value: {{ dir . }}/ca.crt}
@@ -19,15 +33,17 @@ httpGet: {path: /health/{{ last . }}, port: http{{ if (first .).Values.tls.enabl
 {{- if $values.tls.certManager.enabled -}}
 {{- /* Prometheus and commands inside the pod call localhost. */ -}}
 {{- $names := list "localhost" -}}
-{{- if eq $role "node" -}}
-{{- range list "${POD_NAME}.seriatim-nodes" "seriatim" -}}
-{{- $names = concat $names (list . (print . ".${POD_NAMESPACE}.svc")) -}}
+{{- $services := dict "node" (list "${POD_NAME}.seriatim-nodes" "seriatim") "desk" (list "seriatim-desk") -}}
+{{- if $values.prover.secondKeySecret -}}
+{{- $_ := set $services "prover" (list "seriatim-prover" "seriatim-prover-2") -}}
 {{- end -}}
+{{- range $service := get $services $role | default list -}}
+{{- range list "" ".${POD_NAMESPACE}" ".${POD_NAMESPACE}.svc" ".${POD_NAMESPACE}.svc.cluster.local" -}}
+{{- $names = append $names (print $service .) -}}
+{{- end -}}
+{{- end -}}
+{{- if eq $role "node" -}}
 {{- $names = concat $names (list $values.external.grpcHost $values.external.httpHost) | compact | uniq -}}
-{{- else if and (eq $role "prover") $values.prover.secondKeySecret -}}
-{{- $names = concat $names (list "seriatim-prover" "seriatim-prover-2") -}}
-{{- else if eq $role "desk" -}}
-{{- $names = concat $names (list "seriatim-desk" "seriatim-desk.${POD_NAMESPACE}.svc") -}}
 {{- end -}}
 csi:
   driver: csi.cert-manager.io

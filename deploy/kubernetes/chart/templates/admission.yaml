@@ -2,12 +2,14 @@
 # Admits the validators' and the prover's keys to the ledger. It waits for the cluster, and is safe to repeat.
 {{- /*
 A Job cannot change, so each Helm revision has its own. It is not a Helm hook: `--wait` runs hooks after the validators are
-ready, and they are ready only after this Job.
+ready, and they are ready only after this Job. `helm template` has no revisions, so a hash of its input takes their place.
 */}}
+{{- $isRelease := include "seriatim.isRelease" . }}
+{{- $suffix := $isRelease | empty | ternary (list .Values .Chart | toJson | sha256sum | trunc 10) .Release.Revision }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: seriatim-admission{{ if not .Values.forKustomize }}-{{ .Release.Revision }}{{ end }}
+  name: seriatim-admission{{ if not .Values.forKustomize }}-{{ $suffix }}{{ end }}
   {{- include "seriatim.metadata" (list $ "admission") | nindent 2 }}
   annotations:
     # Argo CD runs a hook once per sync, and does not recreate it in between.
@@ -15,7 +17,7 @@ metadata:
     argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
 spec:
   backoffLimit: 60
-  {{- if .Values.forKustomize }}
+  {{- if not $isRelease }}
   # `kubectl apply` cannot modify a Job, so the finished Job is deleted to allow the next one.
   ttlSecondsAfterFinished: 60
   {{- end }}
@@ -33,20 +35,9 @@ spec:
         - name: {{ $role }}s{{ trimPrefix $role $key }}
           {{- include "seriatim.container" (list $ $.Values.admission) | nindent 10 }}
           args: [admin, add-{{ $role }}, --patience, 30min, --key-file, /keys/{{ $role }}/{{ $role }}.key]
-          env:
-            # The Service instead of a list of nodes, so that growing the cluster does not change the Job.
-            - {name: SERIATIM_ENDPOINTS, value: "seriatim:7400"}
-            {{- if $.Values.tls.enabled }}
-            {{- include "seriatim.tlsEnv" "/tls/tls" | nindent 12 }}
-            {{- end }}
-            {{- with $.Values.admission.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-          volumeMounts:
+          {{- /* The Service instead of a list of nodes, so that growing the cluster does not change the Job. */}}
+          {{- include "seriatim.operator" (list $ "seriatim:7400") | nindent 10 }}
             - {name: {{ $key }}-key, mountPath: /keys/{{ $role }}, readOnly: true}
-            {{- if $.Values.tls.enabled }}
-            - {name: tls, mountPath: /tls, readOnly: true}
-            {{- end }}
       {{- end }}
       volumes:
         - name: validator-key

@@ -8,7 +8,7 @@ metadata:
 spec:
   selector: {app.kubernetes.io/component: desk}
   ports:
-    - {name: http, port: 7800, targetPort: http}
+    - {name: http, port: 7800, targetPort: http, appProtocol: {{ include "seriatim.httpProtocol" $ }}}
 ---
 apiVersion: apps/v1
 kind: StatefulSet

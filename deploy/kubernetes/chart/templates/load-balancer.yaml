@@ -17,9 +17,10 @@ spec:
   externalTrafficPolicy: Local
   loadBalancerSourceRanges: {{ toJson .Values.loadBalancer.sourceRanges }}
   selector: {app.kubernetes.io/component: node}
+  # Not `https`, for which a cloud may terminate TLS or probe the port with HTTP requests.
   ports:
-    - {name: grpc, port: 7400, targetPort: grpc}
-    - {name: http, port: 7480, targetPort: http}
+    - {name: grpc, port: 7400, targetPort: grpc, appProtocol: tls}
+    - {name: http, port: 7480, targetPort: http, appProtocol: tls}
 {{- $peers := list }}
 {{- range .Values.loadBalancer.sourceRanges }}
 {{- $peers = append $peers (dict "ipBlock" (dict "cidr" .)) }}

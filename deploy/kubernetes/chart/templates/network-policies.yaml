@@ -50,10 +50,11 @@ spec:
             matchExpressions:
               - {key: app.kubernetes.io/component, operator: In, values: [node, validator, {{ include "seriatim.provers" . }}, desk, backups, admission, workload]}
       ports: [{port: 7400, protocol: TCP}]
-    # A support bundle made in one node's pod collects the metrics of all nodes.
+    # A support bundle made in one node's pod collects the metrics of all nodes, and a restore waits for a node's health.
     - from:
         - podSelector:
-            matchLabels: {app.kubernetes.io/component: node}
+            matchExpressions:
+              - {key: app.kubernetes.io/component, operator: In, values: [node, admission]}
       ports: [{port: 7480, protocol: TCP}]
     - from:
         - podSelector:

@@ -16,8 +16,7 @@ spec:
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/component: node}
   ports:
-    - {name: grpc, port: 7400, targetPort: grpc}
-    - {name: http, port: 7480, targetPort: http}
+    {{- include "seriatim.nodePorts" $ | nindent 4 }}
 ---
 # Clients reach only ready nodes.
 apiVersion: v1
@@ -28,17 +27,19 @@ metadata:
 spec:
   selector: {app.kubernetes.io/component: node}
   ports:
-    - {name: grpc, port: 7400, targetPort: grpc, appProtocol: {{ .Values.tls.enabled | ternary "https" "kubernetes.io/h2c" }}}
-    - {name: http, port: 7480, targetPort: http}
+    {{- include "seriatim.nodePorts" $ | nindent 4 }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: seriatim-node
   {{- include "seriatim.metadata" (list $ "node") | nindent 2 }}
+  {{- if and .Values.governed (include "seriatim.restoring" .) }}
+  annotations: {seriatim/restore: {{ if .Values.restore.from }}needs-hash{{ else }}has-hash{{ end }}}
+  {{- end }}
 spec:
   serviceName: seriatim-nodes
-  replicas: {{ if (.Values.restore).from }}0{{ else }}{{ .Values.nodes.count }}{{ end }}
+  replicas: {{ include "seriatim.replicas" . }}
   ordinals: {start: 1}
   # No node is ready until a majority runs.
   podManagementPolicy: Parallel
@@ -83,6 +84,8 @@ spec:
         - name: node
           {{- include "seriatim.container" (list $ .Values.nodes) | nindent 10 }}
           args: [node]
+          # Puts the reason for a failure into the pod's status, where the rollout guard reads it.
+          terminationMessagePolicy: FallbackToLogsOnError
           envFrom:
             - configMapRef: {name: cluster}
             - configMapRef: {name: beginning}

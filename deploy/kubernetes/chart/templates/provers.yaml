@@ -22,7 +22,7 @@ spec:
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/component: {{ $name }}}
   ports:
-    - {name: http, port: 7480, targetPort: http}
+    - {name: http, port: 7480, targetPort: http, appProtocol: {{ include "seriatim.httpProtocol" $ }}}
 {{- end }}
 ---
 # Stores the prover checkpoint, so that the prover need not reread the whole ledger after a restart.

@@ -10,11 +10,19 @@ patches:
       - {op: add, path: /spec/template/spec/initContainers/0/env/-, value: {name: SERIATIM_TLS_CA, value: /tls/ca.crt}}
       - {op: add, path: /spec/template/spec/initContainers/0/env/-, value: {name: SERIATIM_TLS_CERTIFICATE, value: /tls/tls.crt}}
       - {op: add, path: /spec/template/spec/initContainers/0/env/-, value: {name: SERIATIM_TLS_KEY, value: /tls/tls.key}}
-      - {op: add, path: /spec/template/spec/initContainers/0/volumeMounts/-, value: {name: tls, mountPath: /tls, readOnly: true}}
+      - {op: test, path: /spec/template/spec/initContainers/0/volumeMounts/0/name, value: validator-key}
+      - {op: replace, path: /spec/template/spec/initContainers/0/volumeMounts/0/name, value: tls}
+      - {op: test, path: /spec/template/spec/initContainers/0/volumeMounts/0/mountPath, value: /keys/validator}
+      - {op: replace, path: /spec/template/spec/initContainers/0/volumeMounts/0/mountPath, value: /tls}
+      - {op: add, path: /spec/template/spec/initContainers/0/volumeMounts/-, value: {name: validator-key, mountPath: /keys/validator, readOnly: true}}
       - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_CA, value: /tls/ca.crt}}
       - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_CERTIFICATE, value: /tls/tls.crt}}
       - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_KEY, value: /tls/tls.key}}
-      - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: tls, mountPath: /tls, readOnly: true}}
+      - {op: test, path: /spec/template/spec/containers/0/volumeMounts/0/name, value: prover-key}
+      - {op: replace, path: /spec/template/spec/containers/0/volumeMounts/0/name, value: tls}
+      - {op: test, path: /spec/template/spec/containers/0/volumeMounts/0/mountPath, value: /keys/prover}
+      - {op: replace, path: /spec/template/spec/containers/0/volumeMounts/0/mountPath, value: /tls}
+      - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: prover-key, mountPath: /keys/prover, readOnly: true}}
       - op: add
         path: /spec/template/spec/volumes/-
         value:
@@ -56,6 +64,12 @@ patches:
               csi.cert-manager.io/key-usages: digital signature,client auth
               csi.cert-manager.io/fs-group: '65532'
   - target:
+      kind: Service
+      name: seriatim-desk
+    patch: |
+      - {op: test, path: /spec/ports/0/appProtocol, value: http}
+      - {op: replace, path: /spec/ports/0/appProtocol, value: https}
+  - target:
       kind: StatefulSet
       name: seriatim-desk
     patch: |
@@ -81,7 +95,7 @@ patches:
               csi.cert-manager.io/uri-sans: seriatim://role/desk
               csi.cert-manager.io/key-encoding: PKCS8
               csi.cert-manager.io/key-usages: digital signature,client auth,server auth
-              csi.cert-manager.io/dns-names: localhost,seriatim-desk,seriatim-desk.${POD_NAMESPACE}.svc
+              csi.cert-manager.io/dns-names: localhost,seriatim-desk,seriatim-desk.${POD_NAMESPACE},seriatim-desk.${POD_NAMESPACE}.svc,seriatim-desk.${POD_NAMESPACE}.svc.cluster.local
               csi.cert-manager.io/ip-sans: 127.0.0.1,::1
               csi.cert-manager.io/fs-group: '65532'
   - target:
@@ -98,10 +112,20 @@ patches:
       - {op: add, path: /spec/endpoints/0/tlsConfig, value: {ca: {secret: {name: authority-tls, key: ca.crt}}, serverName: localhost}}
   - target:
       kind: Service
+      name: seriatim-nodes
+    patch: |
+      - {op: test, path: /spec/ports/0/appProtocol, value: kubernetes.io/h2c}
+      - {op: replace, path: /spec/ports/0/appProtocol, value: https}
+      - {op: test, path: /spec/ports/1/appProtocol, value: http}
+      - {op: replace, path: /spec/ports/1/appProtocol, value: https}
+  - target:
+      kind: Service
       name: seriatim
     patch: |
       - {op: test, path: /spec/ports/0/appProtocol, value: kubernetes.io/h2c}
       - {op: replace, path: /spec/ports/0/appProtocol, value: https}
+      - {op: test, path: /spec/ports/1/appProtocol, value: http}
+      - {op: replace, path: /spec/ports/1/appProtocol, value: https}
   - target:
       kind: StatefulSet
       name: seriatim-node
@@ -132,7 +156,7 @@ patches:
               csi.cert-manager.io/uri-sans: seriatim://role/node/${POD_NAME}
               csi.cert-manager.io/key-encoding: PKCS8
               csi.cert-manager.io/key-usages: digital signature,client auth,server auth
-              csi.cert-manager.io/dns-names: localhost,${POD_NAME}.seriatim-nodes,${POD_NAME}.seriatim-nodes.${POD_NAMESPACE}.svc,seriatim,seriatim.${POD_NAMESPACE}.svc,ledger.example.com,ledger-http.example.com
+              csi.cert-manager.io/dns-names: localhost,${POD_NAME}.seriatim-nodes,${POD_NAME}.seriatim-nodes.${POD_NAMESPACE},${POD_NAME}.seriatim-nodes.${POD_NAMESPACE}.svc,${POD_NAME}.seriatim-nodes.${POD_NAMESPACE}.svc.cluster.local,seriatim,seriatim.${POD_NAMESPACE},seriatim.${POD_NAMESPACE}.svc,seriatim.${POD_NAMESPACE}.svc.cluster.local,ledger.example.com,ledger-http.example.com
               csi.cert-manager.io/ip-sans: 127.0.0.1,::1
               csi.cert-manager.io/fs-group: '65532'
   - target:

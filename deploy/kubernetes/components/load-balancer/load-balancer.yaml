@@ -29,6 +29,7 @@ spec:
   externalTrafficPolicy: Local
   loadBalancerSourceRanges: ["192.0.2.0/24"]
   selector: {app.kubernetes.io/component: node}
+  # Not `https`, for which a cloud may terminate TLS or probe the port with HTTP requests.
   ports:
-    - {name: grpc, port: 7400, targetPort: grpc}
-    - {name: http, port: 7480, targetPort: http}
+    - {name: grpc, port: 7400, targetPort: grpc, appProtocol: tls}
+    - {name: http, port: 7480, targetPort: http, appProtocol: tls}

@@ -10,11 +10,19 @@ patches:
       - {op: add, path: /spec/template/spec/initContainers/0/env/-, value: {name: SERIATIM_TLS_CA, value: /tls/ca.crt}}
       - {op: add, path: /spec/template/spec/initContainers/0/env/-, value: {name: SERIATIM_TLS_CERTIFICATE, value: /tls/tls.crt}}
       - {op: add, path: /spec/template/spec/initContainers/0/env/-, value: {name: SERIATIM_TLS_KEY, value: /tls/tls.key}}
-      - {op: add, path: /spec/template/spec/initContainers/0/volumeMounts/-, value: {name: tls, mountPath: /tls, readOnly: true}}
+      - {op: test, path: /spec/template/spec/initContainers/0/volumeMounts/0/name, value: validator-key}
+      - {op: replace, path: /spec/template/spec/initContainers/0/volumeMounts/0/name, value: tls}
+      - {op: test, path: /spec/template/spec/initContainers/0/volumeMounts/0/mountPath, value: /keys/validator}
+      - {op: replace, path: /spec/template/spec/initContainers/0/volumeMounts/0/mountPath, value: /tls}
+      - {op: add, path: /spec/template/spec/initContainers/0/volumeMounts/-, value: {name: validator-key, mountPath: /keys/validator, readOnly: true}}
       - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_CA, value: /tls/ca.crt}}
       - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_CERTIFICATE, value: /tls/tls.crt}}
       - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_KEY, value: /tls/tls.key}}
-      - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: tls, mountPath: /tls, readOnly: true}}
+      - {op: test, path: /spec/template/spec/containers/0/volumeMounts/0/name, value: prover-key}
+      - {op: replace, path: /spec/template/spec/containers/0/volumeMounts/0/name, value: tls}
+      - {op: test, path: /spec/template/spec/containers/0/volumeMounts/0/mountPath, value: /keys/prover}
+      - {op: replace, path: /spec/template/spec/containers/0/volumeMounts/0/mountPath, value: /tls}
+      - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: prover-key, mountPath: /keys/prover, readOnly: true}}
       - {op: add, path: /spec/template/spec/volumes/-, value: {name: tls, secret: {secretName: operator-tls, defaultMode: 288}}}
   - target:
       kind: Deployment
@@ -25,6 +33,12 @@ patches:
       - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: SERIATIM_TLS_KEY, value: /tls/tls.key}}
       - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: tls, mountPath: /tls, readOnly: true}}
       - {op: add, path: /spec/template/spec/volumes/-, value: {name: tls, secret: {secretName: backups-tls, defaultMode: 288}}}
+  - target:
+      kind: Service
+      name: seriatim-desk
+    patch: |
+      - {op: test, path: /spec/ports/0/appProtocol, value: http}
+      - {op: replace, path: /spec/ports/0/appProtocol, value: https}
   - target:
       kind: StatefulSet
       name: seriatim-desk
@@ -51,10 +65,20 @@ patches:
       - {op: add, path: /spec/endpoints/0/tlsConfig, value: {ca: {secret: {name: authority-tls, key: ca.crt}}, serverName: localhost}}
   - target:
       kind: Service
+      name: seriatim-nodes
+    patch: |
+      - {op: test, path: /spec/ports/0/appProtocol, value: kubernetes.io/h2c}
+      - {op: replace, path: /spec/ports/0/appProtocol, value: https}
+      - {op: test, path: /spec/ports/1/appProtocol, value: http}
+      - {op: replace, path: /spec/ports/1/appProtocol, value: https}
+  - target:
+      kind: Service
       name: seriatim
     patch: |
       - {op: test, path: /spec/ports/0/appProtocol, value: kubernetes.io/h2c}
       - {op: replace, path: /spec/ports/0/appProtocol, value: https}
+      - {op: test, path: /spec/ports/1/appProtocol, value: http}
+      - {op: replace, path: /spec/ports/1/appProtocol, value: https}
   - target:
       kind: StatefulSet
       name: seriatim-node
