@@ -116,22 +116,24 @@ planted_bugs() {
         --lib --test suite --no-fail-fast -- --nocapture injected_bugs:: injected_bugs_are_detected
 }
 
+# build_release COMMIT: builds an earlier release, and prints the binary's path
+build_release() {
+    local source="$target_dir/release-$1"
+    mkdir -p "$source"
+    git archive "$1" | tar -xC "$source"
+    (cd "$source" && cargo build --locked -p seriatim --target-dir target) && echo "$source/target/debug/seriatim"
+}
+
 # Rolling upgrades from real builds of releases 0.4.0 and 0.5.0. OLD_SERIATIM names one old binary to use instead.
 mixed_versions() {
-    local release source new="$target_dir/debug/seriatim"
+    local release new="$target_dir/debug/seriatim"
     prepare
     build_quickly seriatim
     if [ -n "${OLD_SERIATIM:-}" ]; then
         scripts/rehearse-upgrade "$OLD_SERIATIM" "$new"
         return
     fi
-    for release in e2d8b61a 3a009664; do
-        source="$target_dir/release-$release"
-        mkdir -p "$source"
-        git archive $release | tar -xC "$source"
-        (cd "$source" && cargo build --locked -p seriatim --target-dir target)
-        scripts/rehearse-upgrade "$source/target/debug/seriatim" "$new"
-    done
+    for release in e2d8b61a 3a009664; do scripts/rehearse-upgrade "$(build_release $release)" "$new"; done
 }
 
 # The test requires a minimum number of faults, and one round of table repairs can take minutes.
@@ -212,8 +214,11 @@ packages() {
 
 sdk_packages() { scripts/check-sdk-packages; }
 
-# The second test uses the image that the first builds. SERIATIM_IMAGE and SERIATIM_HARNESS_IMAGE name images to use instead.
-deployments() { deploy/docker/with-engine bash -c 'deploy/compose/test && deploy/kubernetes/test'; }
+# SERIATIM_IMAGE and SERIATIM_HARNESS_IMAGE name images for Compose to use instead of building them.
+deployments() {
+    deploy/docker/with-engine deploy/compose/test
+    deploy/kubernetes/test
+}
 
 # Builds a release as its workflow does, and runs the demo from the archive and from the image.
 release_files() {

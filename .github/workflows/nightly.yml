@@ -41,3 +41,30 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       - run: scripts/nightly ${{ matrix.parts }}
+
+  # The runner has no cgroup v1 for `real-kubelet`, so the guides run on kind.
+  kubernetes:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # The test upgrades an earlier release.
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      # Six kubelets need more watches than the default.
+      - run: sudo sysctl fs.inotify.max_user_instances=1024 fs.inotify.max_user_watches=1048576
+      - uses: helm/kind-action@v1
+        with:
+          cluster_name: seriatim
+          config: deploy/kubernetes/kind.yaml
+      - run: |
+          rustup default 1.95.0
+          sudo apt-get update -qq && sudo apt-get install -y -qq --no-install-recommends prometheus python3-venv
+          sudo --preserve-env env PATH="$PATH" HOME="$HOME" deploy/kubernetes/test
+        env:
+          CARGO_INCREMENTAL: "0"
+          SERIATIM_TEST_CONTEXT: kind-seriatim
