@@ -52,8 +52,9 @@ spec:
   matchConstraints:
     resourceRules:
       - {apiGroups: [apps], apiVersions: [v1], resources: [statefulsets, statefulsets/scale], resourceNames: [seriatim-node], operations: [UPDATE]}
-      # The chart's hook.
-      - {apiGroups: [""], apiVersions: [v1], resources: [configmaps], resourceNames: [seriatim-replicas], operations: [CREATE]}
+      # Helm and kubectl apply the other objects even if the StatefulSet is refused. A node cannot restart without these two.
+      - {apiGroups: [""], apiVersions: [v1], resources: [configmaps], resourceNames: [numbers], operations: [UPDATE]}
+      - {apiGroups: [""], apiVersions: [v1], resources: [secrets], resourceNames: [node-tls], operations: [UPDATE]}
   matchConditions:
     - name: is-a-node
       expression: params.metadata.name.matches('^seriatim-node-[0-9]+$')
@@ -61,11 +62,18 @@ spec:
       expression: >-
         object.metadata.?annotations[?'seriatim/force-rollout'].orValue('') != 'true' &&
         params.metadata.?annotations[?'seriatim/force-rollout'].orValue('') != 'true'
-    - name: has-fewer-replicas
-      expression: oldObject == null || object.spec.?replicas.orValue(0) < oldObject.spec.?replicas.orValue(0)
   variables:
     - name: replicas
-      expression: 'oldObject == null ? int(object.data.replicas) : object.spec.?replicas.orValue(0)'
+      expression: object.spec.?replicas.orValue(0)
+    # Stopping all nodes leaves the membership intact.
+    - name: isStopped
+      expression: >-
+        request.resource.group == 'apps' && 0 < variables.replicas && variables.replicas < oldObject.spec.?replicas.orValue(0) &&
+        variables.replicas < int(params.metadata.name.split('-')[2])
+    - name: losesFile
+      expression: >-
+        request.resource.group != 'apps' && [params.metadata.name + '.toml', params.metadata.name + '.crt'].exists(file,
+        file in oldObject.?data.orValue({}) && !(file in object.?data.orValue({})))
     # A removed node says so whenever it refuses to start.
     - name: isRemoved
       expression: >-
@@ -73,8 +81,7 @@ spec:
         container.state.?terminated.or(container.lastState.?terminated).?message.orValue('')
         .contains('was removed from the cluster. Confirm that'))
   validations:
-    # Stopping all nodes leaves the membership intact.
-    - expression: variables.replicas == 0 || int(params.metadata.name.split('-')[2]) <= variables.replicas || variables.isRemoved
+    - expression: '!(variables.isStopped || variables.losesFile) || variables.isRemoved'
       messageExpression: >-
         'this would stop ' + params.metadata.name + ', which may be a voter. Run `seriatim admin remove` and wait until the
         node has exited, or annotate the pod with seriatim/force-rollout=true'

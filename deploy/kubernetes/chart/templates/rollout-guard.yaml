@@ -56,8 +56,9 @@ spec:
   matchConstraints:
     resourceRules:
       - {apiGroups: [apps], apiVersions: [v1], resources: [statefulsets, statefulsets/scale], resourceNames: [seriatim-node], operations: [UPDATE]}
-      # The chart's hook.
-      - {apiGroups: [""], apiVersions: [v1], resources: [configmaps], resourceNames: [seriatim-replicas], operations: [CREATE]}
+      # Helm and kubectl apply the other objects even if the StatefulSet is refused. A node cannot restart without these two.
+      - {apiGroups: [""], apiVersions: [v1], resources: [configmaps], resourceNames: [numbers], operations: [UPDATE]}
+      - {apiGroups: [""], apiVersions: [v1], resources: [secrets], resourceNames: [{{ .Values.tls.secrets.node }}], operations: [UPDATE]}
   matchConditions:
     - name: is-a-node
       expression: params.metadata.name.matches('^seriatim-node-[0-9]+$')
@@ -65,11 +66,18 @@ spec:
       expression: >-
         object.metadata.?annotations[?'seriatim/force-rollout'].orValue('') != 'true' &&
         params.metadata.?annotations[?'seriatim/force-rollout'].orValue('') != 'true'
-    - name: has-fewer-replicas
-      expression: oldObject == null || object.spec.?replicas.orValue(0) < oldObject.spec.?replicas.orValue(0)
   variables:
     - name: replicas
-      expression: 'oldObject == null ? int(object.data.replicas) : object.spec.?replicas.orValue(0)'
+      expression: object.spec.?replicas.orValue(0)
+    # Stopping all nodes leaves the membership intact.
+    - name: isStopped
+      expression: >-
+        request.resource.group == 'apps' && 0 < variables.replicas && variables.replicas < oldObject.spec.?replicas.orValue(0) &&
+        variables.replicas < int(params.metadata.name.split('-')[2])
+    - name: losesFile
+      expression: >-
+        request.resource.group != 'apps' && [params.metadata.name + '.toml', params.metadata.name + '.crt'].exists(file,
+        file in oldObject.?data.orValue({}) && !(file in object.?data.orValue({})))
     # A removed node says so whenever it refuses to start.
     - name: isRemoved
       expression: >-
@@ -77,8 +85,7 @@ spec:
         container.state.?terminated.or(container.lastState.?terminated).?message.orValue('')
         .contains('was removed from the cluster. Confirm that'))
   validations:
-    # Stopping all nodes leaves the membership intact.
-    - expression: variables.replicas == 0 || int(params.metadata.name.split('-')[2]) <= variables.replicas || variables.isRemoved
+    - expression: '!(variables.isStopped || variables.losesFile) || variables.isRemoved'
       messageExpression: >-
         'this would stop ' + params.metadata.name + ', which may be a voter. Run `seriatim admin remove` and wait until the
         node has exited, or annotate the pod with seriatim/force-rollout=true'
@@ -102,22 +109,5 @@ spec:
     namespaceSelector:
       matchLabels: {kubernetes.io/metadata.name: {{ quote $.Release.Namespace }}}
   {{- end }}
-{{- end }}
-{{- if include "seriatim.isRelease" . }}
-{{- $force := lookup "apps/v1" "StatefulSet" .Release.Namespace "seriatim-node" | dig "metadata" "annotations" "seriatim/force-rollout" "" }}
----
-# Lets the policy refuse a release before Helm changes anything. Helm would otherwise still remove the stopped nodes' ids and
-# certificates after the StatefulSet was refused.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: seriatim-replicas
-  {{- include "seriatim.metadata" (list $ "") | nindent 2 }}
-  annotations:
-    helm.sh/hook: pre-rollback{{ if ne $force "true" }},pre-upgrade{{ end }}
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-data:
-  replicas: {{ include "seriatim.replicas" . | quote }}
 {{- end }}
 {{- end }}
