@@ -205,9 +205,9 @@ replace_file() {
 
 # Gives plain Cargo and editors the variables that use_libraries has exported, so that they share the scripts' build.
 configure_cargo() {
-    local notice="# Written by scripts/setup for this machine. Do not edit." name value minor
+    local name value
     {
-        echo "$notice"
+        echo "# Written by scripts/setup for this machine. Do not edit."
         [ -z "${CARGO_BUILD_JOBS:-}" ] || echo "build.jobs = $(compilers)"
         echo "[env]"
         for name in ROCKSDB_LIB_DIR ROCKSDB_STATIC JEMALLOC_OVERRIDE Z3_NO_PKG_CONFIG Z3_LIBRARY_PATH_OVERRIDE Z3_SYS_Z3_VERSION; do
@@ -215,18 +215,6 @@ configure_cargo() {
             [ -z "$value" ] || printf '%s = "%s"\n' $name "${value//\"/\\\"}"
         done
     } | replace_file .cargo/local.toml
-
-    # Cargo ignores `include` before 1.94, but prefers .cargo/config to .cargo/config.toml, with a warning.
-    minor=$(cargo --version 2>/dev/null | cut -d. -f2)
-    if [ "$minor" -ge 94 ]; then
-        [ "$(head -1 .cargo/config 2>/dev/null)" != "$notice" ] || rm .cargo/config
-    else
-        {
-            echo "$notice"
-            sed -e '/^include = /d' -e "s/^\[build\]\$/&\n$(sed -n 's/^build\.//p' .cargo/local.toml)/" .cargo/config.toml |
-                sed '/^\[env\]$/r '<(sed '1,/^\[env\]$/d' .cargo/local.toml)
-        } | replace_file .cargo/config
-    fi
 }
 
 prepare() {

@@ -25,7 +25,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 100
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The fault tests create network namespaces and mount file systems.
       options: --privileged --init
     env:

@@ -26,7 +26,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests create network namespaces, mount file systems and start a Docker engine, which cannot use the container's
       # own file system.
       options: --privileged --init --volume /var/lib/docker
@@ -62,7 +62,7 @@ jobs:
           cluster_name: seriatim
           config: deploy/kubernetes/kind.yaml
       - run: |
-          rustup default 1.95.0
+          rustup default 1.100.1
           sudo apt-get update -qq && sudo apt-get install -y -qq --no-install-recommends prometheus python3-venv
           sudo --preserve-env env PATH="$PATH" HOME="$HOME" deploy/kubernetes/test
         env:

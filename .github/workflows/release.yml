@@ -18,8 +18,8 @@ jobs:
       matrix:
         include:
           # The files run on the C library of this image, and on newer versions.
-          - {part: packages, container: "rust:1.95.0-bookworm"}
-          - {part: wheel, container: "rust:1.95.0-bookworm"}
+          - {part: packages, container: "rust:1.100.1-bookworm"}
+          - {part: wheel, container: "rust:1.100.1-bookworm"}
           # This part uses the runner's Docker engine.
           - {part: image, container: ""}
     runs-on: ubuntu-24.04

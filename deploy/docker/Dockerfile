@@ -6,7 +6,7 @@
 # Docker's legacy builder runs every stage that precedes its target. Dependencies have their own layers, which are reused until
 # a manifest or Cargo.lock changes.
 
-FROM rust:1.95.0-slim-bookworm AS tools
+FROM rust:1.100.1-slim-bookworm AS tools
 SHELL ["/bin/bash", "-euo", "pipefail", "-c"]
 WORKDIR /src
 ENV CARGO_INCREMENTAL=0

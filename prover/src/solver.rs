@@ -56,7 +56,7 @@ impl SolverSettings {
         // Disable Z3's SIGINT handler, which would otherwise keep the process from stopping during a query.
         parameters.set_bool("ctrl_c", false);
         let solver = Solver::new();
-        solver.set_params(&parameters);
+        solver.set_params(&parameters).expect("every supported Z3 version has these parameters");
         solver
     }
 }
@@ -147,7 +147,8 @@ impl ObligationSolver {
             self.replace_solver(settings.create_solver(attempt));
         };
         self.query_count += 1;
-        if attempt > 0 || settings != self.settings || self.query_count.is_multiple_of(settings.queries_per_solver) {
+        let is_modified = attempt > 0 || settings != self.settings || matches!(result, SolverResult::Unknown(_));
+        if is_modified || self.query_count.is_multiple_of(settings.queries_per_solver) {
             self.replace_solver(self.settings.create_solver(0));
         }
         self.statistics.solving_time += started.elapsed();
@@ -170,8 +171,8 @@ impl ObligationSolver {
                 SolverResult::Unknown(self.solver.get_reason_unknown().unwrap_or_else(|| "no reason given".to_owned()))
             }
         };
-        self.solver.pop(1);
-        result
+        // An error means that the scope was never opened, so the solver keeps this formula and must be replaced.
+        self.solver.pop(1).map_or_else(|fault| SolverResult::Unknown(fault.to_string()), |()| result)
     }
 
     fn extract_refutation(&self, formula: &Formula) -> SolverResult {

@@ -6,7 +6,7 @@ runs:
   steps:
     - uses: actions/setup-node@v4
       with:
-        node-version: 22
+        node-version: 26
     # Debian 12 has no actionlint, and its rclone is too old, so both come from conda-forge.
     - uses: mamba-org/setup-micromamba@v2
       with:

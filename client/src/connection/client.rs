@@ -585,7 +585,7 @@ impl Client {
         let count = self.inner.endpoint_indices.len();
         let if_unchanged = |current: usize| (current % count == endpoint_cursor % count).then_some(next);
         // Ignore a failed update, which means that a concurrent call has already switched endpoints.
-        let _moved = self.inner.endpoint_cursor.fetch_update(Ordering::Relaxed, Ordering::Relaxed, if_unchanged);
+        let _moved = self.inner.endpoint_cursor.try_update(Ordering::Relaxed, Ordering::Relaxed, if_unchanged);
     }
 
     /// Returns the delay before retrying after attempt number `attempt` (from 1) failed with `problem`. Consumes one

@@ -254,7 +254,7 @@ impl WriteCallContext {
         let update = |remaining: u32| {
             if status.found.is_some() { Some(REFERENCE_LOOKUPS_AFTER_DUPLICATE) } else { remaining.checked_sub(1) }
         };
-        let _unchanged = self.account.state.writes_left_to_check_for_duplicates.fetch_update(
+        let _unchanged = self.account.state.writes_left_to_check_for_duplicates.try_update(
             Ordering::Relaxed,
             Ordering::Relaxed,
             update,

@@ -2,8 +2,8 @@
 
 use std::fmt::Debug;
 
-use rand::rngs::OsRng;
-use rand::{RngCore, TryRngCore};
+use rand::rngs::SysRng;
+use rand::{Rng, TryRng};
 
 /// A source of random bytes.
 pub trait Entropy: Send + Sync + Debug + 'static {
@@ -25,7 +25,7 @@ impl Entropy for OsEntropy {
         if buffer.len() < CRYPTOGRAPHIC_KEY_BYTES_MIN {
             return rand::rng().fill_bytes(buffer);
         }
-        OsRng.try_fill_bytes(buffer).expect("an operating system without randomness cannot run a ledger");
+        SysRng.try_fill_bytes(buffer).expect("an operating system without randomness cannot run a ledger");
     }
 }
 

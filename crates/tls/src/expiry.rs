@@ -49,8 +49,9 @@ impl ChainExpiry {
     }
 
     fn from_authority(authority: &CertificateDer<'_>) -> Option<Self> {
-        let fields = Certificate::from_der(authority).ok()?.tbs_certificate;
-        let expires_at = UnixTime::since_unix_epoch(fields.validity.not_after.to_unix_duration());
-        Some(Self { expires_at, first_expiring_ca_subject: Some(fields.subject.to_string()) })
+        let certificate = Certificate::from_der(authority).ok()?;
+        let fields = certificate.tbs_certificate();
+        let expires_at = UnixTime::since_unix_epoch(fields.validity().not_after.to_unix_duration());
+        Some(Self { expires_at, first_expiring_ca_subject: Some(fields.subject().to_string()) })
     }
 }

@@ -100,9 +100,9 @@ fn subject_of(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
 
 fn parse_subject(subject: &[u8]) -> x509_cert::der::Result<RdnSequence> {
     let mut reader = SliceReader::new(subject)?;
-    let mut names = Vec::new();
+    let mut names = RdnSequence::default();
     while !reader.is_finished() {
         names.push(RelativeDistinguishedName::decode(&mut reader)?);
     }
-    Ok(RdnSequence(names))
+    Ok(names)
 }

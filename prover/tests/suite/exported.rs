@@ -40,7 +40,7 @@ fn run_solver(binary: &str, arguments: &[&str], text: &str) -> Option<Vec<String
 
 pub(crate) fn solve_with_linked_z3(obligation: &SmtFile) -> &'static str {
     let solver = z3::Solver::new();
-    solver.from_string(obligation.text.as_str());
+    solver.load_smtlib2(obligation.text.as_str()).unwrap();
     match solver.check() {
         z3::SatResult::Unsat => "unsat",
         z3::SatResult::Sat => "sat",

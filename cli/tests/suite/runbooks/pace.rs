@@ -19,7 +19,7 @@ pub(crate) struct LoadThrottle(Arc<AtomicU32>);
 impl LoadThrottle {
     /// Waits until the next request is due.
     pub(crate) async fn tick(&self) {
-        if self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_err() {
+        if self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_err() {
             tokio::time::sleep(REQUEST_PAUSE).await;
         }
     }

@@ -220,7 +220,7 @@ impl BoundedSpanProcessor {
             && self
                 .counters
                 .queued_count
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment_if_not_full)
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, increment_if_not_full)
                 .is_ok()
     }
 }

@@ -250,20 +250,20 @@ impl<R: Read> IsoMessageReader<R> {
             Event::Start(tag) | Event::Empty(tag) => {
                 let (namespace, name) = self.reader.resolver().resolve_element(tag.name());
                 let namespace = match &namespace {
-                    ResolveResult::Bound(namespace) => String::from_utf8_lossy(namespace.as_ref()),
-                    ResolveResult::Unknown(prefix) => String::from_utf8_lossy(prefix),
-                    ResolveResult::Unbound => "".into(),
+                    ResolveResult::Bound(namespace) => namespace.as_ref(),
+                    ResolveResult::Unknown(prefix) => prefix,
+                    ResolveResult::Unbound => "",
                 };
                 let inherited_namespace =
                     self.open_elements.last().map(|parent| &parent.namespace).filter(|it| ***it == *namespace);
-                let namespace = inherited_namespace.map_or_else(|| Arc::from(&*namespace), Arc::clone);
-                let name = String::from_utf8_lossy(name.as_ref()).into_owned();
+                let namespace = inherited_namespace.map_or_else(|| Arc::from(namespace), Arc::clone);
+                let name = name.as_ref().to_owned();
                 self.open_elements.push(OpenElement { name, namespace, line, contains_message: false });
                 XmlEvent::Opened { attributes: attributes_of(&tag).map_err(|fault| xml_error(line, fault))? }
             }
             Event::End(_) => XmlEvent::Closed(self.open_elements.pop()),
-            Event::Text(text) => XmlEvent::Text(String::from_utf8_lossy(&text).into_owned()),
-            Event::CData(text) => XmlEvent::Text(String::from_utf8_lossy(&text).into_owned()),
+            Event::Text(text) => XmlEvent::Text(text.into_inner().into_owned()),
+            Event::CData(text) => XmlEvent::Text(text.into_inner().into_owned()),
             Event::GeneralRef(name) => XmlEvent::Text(
                 resolve_entity(&name).ok_or_else(|| error("an entity is not one of the five that XML defines"))?,
             ),
@@ -315,9 +315,8 @@ fn attributes_of(tag: &BytesStart<'_>) -> Result<Vec<(String, String)>, quick_xm
     let mut found = Vec::new();
     for attribute in tag.attributes() {
         let attribute = attribute?;
-        if attribute.key.as_namespace_binding().is_none() && !attribute.key.as_ref().ends_with(b"chemaLocation") {
-            let [name, value] = [attribute.key.as_ref(), &attribute.value].map(String::from_utf8_lossy);
-            found.push((name.into_owned(), value.into_owned()));
+        if attribute.key.as_namespace_binding().is_none() && !attribute.key.as_ref().ends_with("chemaLocation") {
+            found.push((attribute.key.to_string(), attribute.value.into_owned()));
         }
     }
     Ok(found)
@@ -326,7 +325,7 @@ fn attributes_of(tag: &BytesStart<'_>) -> Result<Vec<(String, String)>, quick_xm
 fn resolve_entity(name: &BytesRef<'_>) -> Option<String> {
     match name.resolve_char_ref().ok()? {
         Some(character) => Some(character.to_string()),
-        None => resolve_xml_entity(&name.decode().ok()?).map(str::to_owned),
+        None => resolve_xml_entity(name).map(str::to_owned),
     }
 }
 

@@ -22,9 +22,9 @@ const DEPTH_MAX: usize = 64;
 
 /// An event from the XML parser. Element names have no namespace prefix.
 pub(super) enum XmlItem<'a> {
-    Open(&'a [u8], XmlAttributes<'a>),
+    Open(&'a str, XmlAttributes<'a>),
     Text(&'a str),
-    Close(&'a [u8]),
+    Close(&'a str),
 }
 
 pub(super) struct XmlAttributes<'a>(&'a BytesStart<'a>);
@@ -32,18 +32,14 @@ pub(super) struct XmlAttributes<'a>(&'a BytesStart<'a>);
 impl XmlAttributes<'_> {
     pub(super) fn get(&self, name: &str) -> Option<String> {
         let mut attributes = self.0.attributes();
-        let found =
-            attributes.with_checks(false).flatten().find(|it| it.key.local_name().as_ref() == name.as_bytes())?;
-        Some(unescape(str::from_utf8(&found.value).ok()?).ok()?.into_owned())
+        let found = attributes.with_checks(false).flatten().find(|it| it.key.local_name().as_ref() == name)?;
+        Some(unescape(&found.value).ok()?.into_owned())
     }
 
     /// Whether an attribute of this name, in any namespace, has this value.
     pub(super) fn has_value(&self, name: &str, value: &str) -> bool {
         let mut attributes = self.0.attributes();
-        attributes
-            .with_checks(false)
-            .flatten()
-            .any(|it| it.key.local_name().as_ref() == name.as_bytes() && *it.value == *value.as_bytes())
+        attributes.with_checks(false).flatten().any(|it| it.key.local_name().as_ref() == name && it.value == value)
     }
 
     pub(super) fn is_true(&self, name: &str) -> bool {
@@ -142,10 +138,10 @@ impl<R: Read + Seek> WorkbookArchive<R> {
                     depth = depth.saturating_sub(1);
                     visit(XmlItem::Close(tag.local_name().as_ref()))?;
                 }
-                Event::Text(text) => visit(XmlItem::Text(str::from_utf8(&text).map_err(corruption_error)?))?,
-                Event::CData(text) => visit(XmlItem::Text(str::from_utf8(&text).map_err(corruption_error)?))?,
+                Event::Text(text) => visit(XmlItem::Text(&text))?,
+                Event::CData(text) => visit(XmlItem::Text(&text))?,
                 Event::GeneralRef(entity) => {
-                    let entity = format!("&{};", String::from_utf8_lossy(&entity));
+                    let entity = format!("&{};", &*entity);
                     visit(XmlItem::Text(&unescape(&entity).map_err(corruption_error)?))?;
                 }
                 Event::Eof if depth == 0 => return Ok(()),

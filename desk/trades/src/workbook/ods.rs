@@ -21,7 +21,7 @@ pub(super) fn unpack<R: Read + Seek>(
     writer: &mut SheetWriter<'_>,
 ) -> Result<(), UnreadableFile> {
     let refuse_encryption = |item: XmlItem<'_>| match item {
-        Open(b"encryption-data", _) => Err(encrypted_error()),
+        Open("encryption-data", _) => Err(encrypted_error()),
         Open(..) | Text(_) | Close(_) => Ok(()),
     };
     archive.visit_xml("META-INF/manifest.xml", refuse_encryption)?;
@@ -66,24 +66,22 @@ impl OdsContentParser {
     fn handle_item(&mut self, item: XmlItem<'_>, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
         self.styles.handle_item(&item)?;
         match item {
-            Open(b"annotation" | b"frame" | b"shapes" | b"custom-shape" | b"tracked-changes", _) => {
+            Open("annotation" | "frame" | "shapes" | "custom-shape" | "tracked-changes", _) => {
                 self.annotation_depth += 1
             }
-            Close(b"annotation" | b"frame" | b"shapes" | b"custom-shape" | b"tracked-changes") => {
-                self.annotation_depth -= 1
-            }
+            Close("annotation" | "frame" | "shapes" | "custom-shape" | "tracked-changes") => self.annotation_depth -= 1,
             _ if self.annotation_depth > 0 => {}
-            Open(b"style", it) => self.current_style_name = it.get("name").unwrap_or_default(),
-            Open(b"table-properties", it) if it.get("display").as_deref() == Some("false") => {
+            Open("style", it) => self.current_style_name = it.get("name").unwrap_or_default(),
+            Open("table-properties", it) if it.get("display").as_deref() == Some("false") => {
                 check_sheet_count(self.hidden_sheet_styles.len())?;
                 self.hidden_sheet_styles.insert(std::mem::take(&mut self.current_style_name));
             }
-            Open(b"table", it) => {
+            Open("table", it) => {
                 let is_hidden = it.get("style-name").is_some_and(|style| self.hidden_sheet_styles.contains(&style));
                 writer.begin_sheet(&it.get("name").unwrap_or_default(), is_hidden)?;
                 (self.row_index, self.style_by_column_range_end) = (0, BTreeMap::new());
             }
-            Open(b"table-column", it) => {
+            Open("table-column", it) => {
                 let start = self.style_by_column_range_end.last_key_value().map_or(0, |(end, _)| *end);
                 if start < COLUMNS_MAX {
                     self.style_by_column_range_end.insert(
@@ -92,23 +90,23 @@ impl OdsContentParser {
                     );
                 }
             }
-            Open(b"table-row", it) => {
+            Open("table-row", it) => {
                 (self.row_repeat_count, self.column_index) = (repeat_count(&it, "number-rows-repeated")?, 0);
                 self.row_style = style_name(&it, "default-cell-style-name");
                 self.is_row_hidden = it.get("visibility").is_some_and(|visibility| visibility != "visible");
             }
-            Close(b"table-row") => {
+            Close("table-row") => {
                 self.row_index += self.row_repeat_count;
                 writer.write_pending_row(self.row_index - self.row_repeat_count..self.row_index, self.is_row_hidden)?;
             }
-            Open(b"table-cell" | b"covered-table-cell", it) => {
+            Open("table-cell" | "covered-table-cell", it) => {
                 writer.add_merged_range(
                     self.row_index..self.row_index + repeat_count(&it, "number-rows-spanned")?,
                     self.column_index,
                 );
                 self.cell = Some(OdsCell::new(&it)?);
             }
-            Close(b"table-cell" | b"covered-table-cell") => {
+            Close("table-cell" | "covered-table-cell") => {
                 let cell = self.cell.take().ok_or_else(|| corruption_error("a cell is inside another one"))?;
                 let columns = self.column_index..self.column_index + cell.column_repeat_count;
                 self.column_index = columns.end;
@@ -154,20 +152,20 @@ impl OdsCell {
 
     fn handle_item(&mut self, item: XmlItem<'_>) -> Result<(), UnreadableFile> {
         match item {
-            Open(b"p", _) => {
+            Open("p", _) => {
                 (self.paragraph_count, self.in_paragraph) = (self.paragraph_count + 1, true);
                 append_cell_text(&mut self.displayed_text, if self.paragraph_count > 1 { "\n" } else { "" })
             }
-            Close(b"p") => {
+            Close("p") => {
                 self.in_paragraph = false;
                 Ok(())
             }
-            Open(b"s", it) => {
+            Open("s", it) => {
                 let spaces = usize::try_from(repeat_count(&it, "c")?).map_err(corruption_error)?;
                 append_cell_text(&mut self.displayed_text, &" ".repeat(spaces.min(ROW_BYTES_MAX + 1)))
             }
-            Open(b"tab", _) => append_cell_text(&mut self.displayed_text, "\t"),
-            Open(b"line-break", _) => append_cell_text(&mut self.displayed_text, "\n"),
+            Open("tab", _) => append_cell_text(&mut self.displayed_text, "\t"),
+            Open("line-break", _) => append_cell_text(&mut self.displayed_text, "\n"),
             Text(text) if self.in_paragraph => append_cell_text(&mut self.displayed_text, text),
             Open(..) | Text(_) | Close(_) => Ok(()),
         }

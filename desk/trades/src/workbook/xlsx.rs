@@ -27,9 +27,9 @@ pub(super) fn unpack_sheets<R: Read + Seek>(
     let mut has_evaluated_formulas = true;
     archive.visit_xml("xl/workbook.xml", |item| {
         match item {
-            Open(b"workbookPr", it) if it.is_true("date1904") => system = DateSystem::From1904,
-            Open(b"calcPr", it) if it.is_true("fullCalcOnLoad") => has_evaluated_formulas = false,
-            Open(b"sheet", it) => {
+            Open("workbookPr", it) if it.is_true("date1904") => system = DateSystem::From1904,
+            Open("calcPr", it) if it.is_true("fullCalcOnLoad") => has_evaluated_formulas = false,
+            Open("sheet", it) => {
                 check_sheet_count(sheets.len())?;
                 let is_hidden = it.get("state").is_some_and(|state| state != "visible");
                 sheets.push((discard_if_too_long(it.get("name")), discard_if_too_long(it.get("id")), is_hidden));
@@ -40,7 +40,7 @@ pub(super) fn unpack_sheets<R: Read + Seek>(
     })?;
     let (mut paths, mut strings, mut styles) = (BTreeMap::new(), None, None);
     archive.visit_xml("xl/_rels/workbook.xml.rels", |item| {
-        if let Open(b"Relationship", it) = item {
+        if let Open("Relationship", it) = item {
             let (id, target) = (discard_if_too_long(it.get("Id")), discard_if_too_long(it.get("Target")));
             let path = target.strip_prefix('/').map_or_else(|| format!("xl/{target}"), str::to_owned);
             match discard_if_too_long(it.get("Type")).rsplit('/').next() {
@@ -82,8 +82,8 @@ struct CellText {
 impl CellText {
     fn handle_xml_item(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
         match item {
-            Open(b"t" | b"v", _) | Close(b"t" | b"v") => self.is_in_text_element = matches!(item, Open(..)),
-            Open(b"rPh", _) | Close(b"rPh") => self.is_phonetic = matches!(item, Open(..)),
+            Open("t" | "v", _) | Close("t" | "v") => self.is_in_text_element = matches!(item, Open(..)),
+            Open("rPh", _) | Close("rPh") => self.is_phonetic = matches!(item, Open(..)),
             Text(text) if self.is_in_text_element && !self.is_phonetic => append_cell_text(&mut self.text, text)?,
             Open(..) | Text(_) | Close(_) => {}
         }
@@ -115,7 +115,7 @@ impl SharedStrings {
     fn read<R: Read + Seek>(archive: &mut WorkbookArchive<R>, path: &str) -> Result<Self, UnreadableFile> {
         let (mut strings, mut next) = (Self::default(), CellText::default());
         archive.visit_xml(path, |item| {
-            if let Close(b"si") = item {
+            if let Close("si") = item {
                 let text = next.finish();
                 if strings.text.len() + text.len() + size_of_val(strings.end_offsets.as_slice())
                     > SHARED_STRINGS_BYTES_MAX
@@ -140,12 +140,12 @@ fn read_styles<R: Read + Seek>(archive: &mut WorkbookArchive<R>, path: &str) -> 
     let (mut styles, mut in_formats, mut in_styles) = (CellStyles::default(), false, false);
     archive.visit_xml(path, |item| {
         match &item {
-            Open(b"numFmts", _) | Close(b"numFmts") => in_formats = matches!(item, Open(..)),
-            Open(b"cellXfs", _) | Close(b"cellXfs") => in_styles = matches!(item, Open(..)),
-            Open(b"numFmt", it) if in_formats => {
+            Open("numFmts", _) | Close("numFmts") => in_formats = matches!(item, Open(..)),
+            Open("cellXfs", _) | Close("cellXfs") => in_styles = matches!(item, Open(..)),
+            Open("numFmt", it) if in_formats => {
                 styles.add_format(it.number("numFmtId")?.unwrap_or(0), &it.get("formatCode").unwrap_or_default())?;
             }
-            Open(b"xf", it) if in_styles => styles.add_style(it.number("numFmtId")?.unwrap_or(0))?,
+            Open("xf", it) if in_styles => styles.add_style(it.number("numFmtId")?.unwrap_or(0))?,
             Open(..) | Text(_) | Close(_) => {}
         }
         Ok(())
@@ -182,20 +182,20 @@ impl XlsxSheet<'_> {
     fn handle_xml_item(&mut self, item: XmlItem<'_>, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
         let cursor = &mut self.cursor;
         match item {
-            Open(b"row", it) => {
+            Open("row", it) => {
                 cursor.row_index = it.number("r")?.map_or(cursor.row_index, |row| u64::from(row.saturating_sub(1)));
                 (cursor.column_index, cursor.is_row_hidden) = (0, it.is_true("hidden"));
             }
-            Close(b"row") => {
+            Close("row") => {
                 cursor.row_index += 1;
                 writer.write_pending_row(cursor.row_index - 1..cursor.row_index, cursor.is_row_hidden)?;
             }
-            Open(b"c", it) => {
+            Open("c", it) => {
                 cursor.column_index = it.get("r").and_then(|name| column_index(&name)).unwrap_or(cursor.column_index);
                 cursor.style_index = usize::try_from(it.number("s")?.unwrap_or(0)).map_err(corruption_error)?;
                 (cursor.cell_type, cursor.has_formula, cursor.text) = (it.get("t"), false, CellText::default());
             }
-            Open(b"mergeCell", it) => {
+            Open("mergeCell", it) => {
                 let range = it.get("ref").unwrap_or_default();
                 let (first, last) = range.split_once(':').unwrap_or_default();
                 let row = |name: &str| name.trim_start_matches(|it: char| it.is_ascii_alphabetic()).parse::<u32>().ok();
@@ -203,8 +203,8 @@ impl XlsxSheet<'_> {
                     writer.add_merged_range(u64::from(top.saturating_sub(1))..u64::from(bottom), column);
                 }
             }
-            Close(name @ (b"v" | b"is")) => {
-                let slot = if name == b"v" { &mut cursor.value } else { &mut cursor.inline_string };
+            Close(name @ ("v" | "is")) => {
+                let slot = if name == "v" { &mut cursor.value } else { &mut cursor.inline_string };
                 if slot.replace(std::mem::take(&mut cursor.text).finish()).is_some() {
                     return Err(corruption_error(format!(
                         "cell {} has more than one value",
@@ -212,8 +212,8 @@ impl XlsxSheet<'_> {
                     )));
                 }
             }
-            Open(b"f", _) => cursor.has_formula = true,
-            Close(b"c") => {
+            Open("f", _) => cursor.has_formula = true,
+            Close("c") => {
                 let cell = self.finish_cell()?;
                 writer.add_cell(self.cursor.column_index, &cell)?;
                 self.cursor.column_index += 1;

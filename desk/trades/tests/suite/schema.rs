@@ -167,20 +167,19 @@ fn published_schema_types(version: &str) -> SchemaTypes {
             | Event::DocType(_)
             | Event::GeneralRef(_) => continue,
         };
-        let value =
-            |name| tag.try_get_attribute(name).unwrap().map(|it| String::from_utf8_lossy(&it.value).into_owned());
+        let value = |name| tag.try_get_attribute(name).unwrap().map(|it| it.value.into_owned());
         let (name, repeats) = (value("name").unwrap_or_default(), value("maxOccurs").is_some_and(|most| most != "1"));
         let member = match tag.local_name().as_ref() {
-            b"complexType" => {
+            "complexType" => {
                 (group, choice) = (name, "");
                 continue;
             }
-            b"choice" => {
+            "choice" => {
                 choice = "|";
                 continue;
             }
-            b"element" => format!("{name}{}{choice}", if repeats { "*" } else { "" }),
-            b"attribute" => format!("@{name}"),
+            "element" => format!("{name}{}{choice}", if repeats { "*" } else { "" }),
+            "attribute" => format!("@{name}"),
             _ => continue,
         };
         groups.entry(group.clone()).or_default().push((member, value("type").unwrap()));

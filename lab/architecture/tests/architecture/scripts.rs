@@ -96,29 +96,14 @@ fn installation_on_macos_fails_and_suggests_docker_compose() {
 }
 
 #[test]
-fn native_library_paths_are_configured_for_old_and_new_cargo_versions() {
+fn native_library_paths_are_configured_for_plain_cargo() {
     let checkout = create_test_directory("configuration");
-    write(
-        &checkout,
-        ".cargo/config.toml",
-        &fs::read_to_string(workspace_root().join(".cargo/config.toml")).unwrap(),
-    );
-    let configure = |version: &str| {
-        let machine = r#"compilers() { echo 3; }; CARGO_BUILD_JOBS=3 ROCKSDB_LIB_DIR='/a "b"'"#;
-        run_with_prepare_script(&checkout, &format!("cargo() {{ echo cargo {version}; }}; {machine}; configure_cargo"))
-            .unwrap();
-    };
-    let (read, library) =
-        (|file| fs::read_to_string(checkout.join(file)), "[env]\nROCKSDB_LIB_DIR = \"/a \\\"b\\\"\"\n");
+    write(&checkout, ".cargo/local.toml", "");
+    let machine = r#"compilers() { echo 3; }; CARGO_BUILD_JOBS=3 ROCKSDB_LIB_DIR='/a "b"'"#;
+    run_with_prepare_script(&checkout, &format!("{machine}; configure_cargo")).unwrap();
 
-    configure("1.90.0");
-    let merged = read(".cargo/config").unwrap();
-    assert!(merged.contains(library) && merged.contains("[build]\njobs = 3\n"), "{merged}");
-    assert!(merged.contains("tokio_unstable") && !merged.contains("include ="), "{merged}");
-
-    configure("1.94.0");
-    assert!(read(".cargo/local.toml").unwrap().contains(library));
-    assert!(read(".cargo/config").is_err());
+    let written = fs::read_to_string(checkout.join(".cargo/local.toml")).unwrap();
+    assert!(written.contains("build.jobs = 3\n[env]\nROCKSDB_LIB_DIR = \"/a \\\"b\\\"\"\n"), "{written}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Distributions of the quantities that benchmark settlements transfer.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use bench::report::truncate_to_u64;
 

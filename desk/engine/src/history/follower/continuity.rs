@@ -94,7 +94,7 @@ async fn has_matching_batch(client: &Client, journal_head: &Head, newest: &Head)
     if journal_head.batch == 0 || journal_head.batch >= newest.batch {
         return Ok(journal_head.batch == 0 || journal_head == newest);
     }
-    match fetch_update(client, journal_head.batch).await {
+    match try_update(client, journal_head.batch).await {
         Ok(update) => Ok(update.head == *journal_head),
         Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => Ok(false),
         Err(problem) => Err(problem),
@@ -163,7 +163,7 @@ pub(crate) async fn retained_history_start(client: &Client) -> Result<HistoryPoi
     }
 }
 
-async fn fetch_update(client: &Client, batch: u64) -> Result<Update, Problem> {
+async fn try_update(client: &Client, batch: u64) -> Result<Update, Problem> {
     let mut updates = client.updates(&Watch { from_batch: batch, ..Watch::default() }).await?;
     updates.next().await.unwrap_or_else(|| Err(stream_ended_error()))
 }

@@ -43,27 +43,27 @@ struct DataStyle {
 impl OdsStyles {
     pub(super) fn handle_item(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
         match (item, &mut self.current_style) {
-            (Open(b"style", it), _) if it.has_value("family", "table-cell") => {
+            (Open("style", it), _) if it.has_value("family", "table-cell") => {
                 let links = (style_name(it, "data-style-name"), style_name(it, "parent-style-name"));
                 self.format_and_parent_by_cell_style.extend(style_name(it, "name").map(|name| (name, links)));
             }
             (
-                Open(kind @ (b"number-style" | b"currency-style" | b"percentage-style" | b"text-style"), it),
+                Open(kind @ ("number-style" | "currency-style" | "percentage-style" | "text-style"), it),
                 current_style,
             ) => {
                 *current_style = Some(DataStyle {
                     name: style_name(it, "name"),
-                    is_percentage: kind == b"percentage-style",
+                    is_percentage: *kind == "percentage-style",
                     ..DataStyle::default()
                 });
             }
-            (Close(b"number-style" | b"currency-style" | b"percentage-style" | b"text-style"), Some(style)) => {
+            (Close("number-style" | "currency-style" | "percentage-style" | "text-style"), Some(style)) => {
                 let format = NumberFormat::parse(&format!("{}{}\"\"", style.conditional_sections, style.format_code));
                 self.format_by_data_style.extend(
                     self.current_style.take().and_then(|style| Some((style.name?, (style.format_code, format)))),
                 );
             }
-            (Open(b"map", it), Some(style)) => {
+            (Open("map", it), Some(style)) => {
                 match it.get("apply-style-name").and_then(|name| self.format_by_data_style.get(&name)) {
                     Some((code, _)) => {
                         let condition =
@@ -100,11 +100,11 @@ impl OdsStyles {
 impl DataStyle {
     fn handle_item(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
         match item {
-            Open(b"number", it) => self.append_number_code(it)?,
-            Open(b"scientific-number" | b"fraction", _) => self.format_code += "0E+0",
-            Open(b"text-content", _) => self.format_code.push('@'),
-            Open(b"text" | b"currency-symbol", _) => self.text_insertion_offset = Some(self.format_code.len()),
-            Open(b"embedded-text", it) => {
+            Open("number", it) => self.append_number_code(it)?,
+            Open("scientific-number" | "fraction", _) => self.format_code += "0E+0",
+            Open("text-content", _) => self.format_code.push('@'),
+            Open("text" | "currency-symbol", _) => self.text_insertion_offset = Some(self.format_code.len()),
+            Open("embedded-text", it) => {
                 let position = it.get("position").and_then(|text| text.parse::<usize>().ok()?.checked_sub(1));
                 self.text_insertion_offset = Some(
                     position
