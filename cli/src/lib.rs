@@ -15,7 +15,6 @@ pub use arguments::parse_arguments;
 
 /// Runs the `seriatim` binary. The entry point is defined in the library so that the binary crate does not compile the
 /// asynchronous code a second time.
-#[must_use]
 pub fn main() -> ExitCode {
     environment::reexec_with_normalised_environment();
     let cli = arguments::parse_seriatim_arguments();

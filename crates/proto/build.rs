@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use prost::Message;
 
 fn main() -> Result<(), Box<dyn Error>> {
+    prerequisites::depend_on_prerequisite_check();
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(["seriatim.proto"], ["proto"])?;
     let directory = PathBuf::from(std::env::var("OUT_DIR")?);

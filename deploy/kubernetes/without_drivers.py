@@ -17,7 +17,9 @@ import yaml  # type: ignore[import-untyped]
 def issue(attributes: dict[str, str], pod: str, authority: pathlib.Path) -> dict[str, str]:
     """The files that the driver would give to a pod."""
     request = {
-        name.removeprefix("csi.cert-manager.io/"): string.Template(value).substitute(POD_NAME=pod, POD_NAMESPACE="seriatim")
+        name.removeprefix("csi.cert-manager.io/"): string.Template(value).substitute(
+            POD_NAME=pod, POD_NAMESPACE="seriatim"
+        )
         for name, value in attributes.items()
     }
     kinds = {"uri-sans": "URI", "dns-names": "DNS", "ip-sans": "IP"}
@@ -47,7 +49,9 @@ def main(authority: pathlib.Path) -> None:
             mount["name"] = f"{name}-{number}"
             metadata = {"name": mount["name"], "namespace": "seriatim"}
             objects.append({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": files})
-            pod["volumes"].append({"name": mount["name"], "secret": {"secretName": mount["name"], "defaultMode": 0o440}})
+            pod["volumes"].append(
+                {"name": mount["name"], "secret": {"secretName": mount["name"], "defaultMode": 0o440}}
+            )
     yaml.safe_dump_all(objects, sys.stdout)
 
 

@@ -167,11 +167,11 @@ fn truncate(text: &str, bytes_max: usize) -> &str {
 /// Opens a file for appending, and terminates any partial line left by a failed write.
 fn open_for_append(path: &Path) -> io::Result<File> {
     let mut file = File::options().read(true).append(true).create(true).mode(0o640).open(path)?;
-    let mut last_byte = [b'\n'];
+    let mut last_byte = *b"\n";
     if let Some(end) = file.metadata()?.len().checked_sub(1) {
         file.read_exact_at(&mut last_byte, end)?;
     }
-    if last_byte != [b'\n'] {
+    if last_byte != *b"\n" {
         file.write_all(b"\n")?;
     }
     Ok(file)

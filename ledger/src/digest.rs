@@ -26,9 +26,8 @@ impl UnspentDigest {
     }
 
     fn update_word_sums(&mut self, id: &OutputId, operation: fn(u64, u64) -> u64) {
-        for (lane, bytes) in self.word_sums.iter_mut().zip(id.as_bytes().chunks_exact(8)) {
-            let value = u64::from_le_bytes(bytes.try_into().expect("the chunks have 8 bytes"));
-            *lane = operation(*lane, value);
+        for (lane, bytes) in self.word_sums.iter_mut().zip(id.as_bytes().as_chunks().0) {
+            *lane = operation(*lane, u64::from_le_bytes(*bytes));
         }
     }
 }

@@ -56,7 +56,7 @@ impl LoadBalancer {
 }
 
 async fn accept(listener: TcpListener, state: Arc<Mutex<BalancerState>>) {
-    for connection_index in 0_usize.. {
+    for connection_index in 0..usize::MAX {
         let Ok((client, _)) = listener.accept().await else { continue };
         let mut state = state.lock();
         // Pick the next ready node in round-robin order. If no node is ready, close the connection.

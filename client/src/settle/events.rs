@@ -310,7 +310,7 @@ fn events_in_batch(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetTy
                 .filter(|(_, sum)| *sum != MinorUnits::ZERO)
                 .map(|(id, sum)| assets[&id].amount_from_sum(sum))
                 .collect();
-            let cursor = end.after_event(event, Some(party).filter(|_| parties.last() != Some(party)));
+            let cursor = end.after_event(event, (parties.last() != Some(party)).then_some(party));
             events.push(Event { party: *party, balance_changes: changes, settlement, cursor });
         }
     }

@@ -302,7 +302,7 @@ impl WriteCallContext {
         guard: Option<RequestLifetimeGuard>,
     ) -> Result<strategy::Settlement, Error> {
         let is_omitted = is_injected(InjectedBug::PaymentWithoutReference) && request.terms().legs.len() == 1;
-        let reference = Some(self.reference()?).filter(|_| !is_omitted);
+        let reference = (!is_omitted).then_some(self.reference()?);
         Ok(self.account.funding_strategy()?.settle_with_deadline(request, reference, self.account.not_after, guard))
     }
 

@@ -336,8 +336,8 @@ impl Prepared {
         }
         let mut bytes = self.unsigned_bytes;
         let signatures_at = bytes.len().saturating_sub(self.body.signers.len() * SIGNATURE_BYTES);
-        let slots = bytes.get_mut(signatures_at..).unwrap_or_default().chunks_exact_mut(SIGNATURE_BYTES);
-        for (slot, signer) in slots.zip(&self.body.signers) {
+        let (slots, _) = bytes.get_mut(signatures_at..).unwrap_or_default().as_chunks_mut::<SIGNATURE_BYTES>();
+        for (slot, signer) in slots.iter_mut().zip(&self.body.signers) {
             if let Some(Authorization::FoundingKey(signature)) = self.signatures.get(signer) {
                 slot.copy_from_slice(signature.as_bytes());
             }

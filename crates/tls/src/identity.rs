@@ -180,8 +180,8 @@ impl Identity {
     /// Reloads the certificate files whenever they change, and logs a warning when the certificate is about to expire.
     /// Never returns.
     pub async fn keep_fresh(self) {
-        for check in 0_u64.. {
-            if check % FILE_CHECKS_PER_EXPIRY_WARNING == 0 {
+        for check in (0..FILE_CHECKS_PER_EXPIRY_WARNING).cycle() {
+            if check == 0 {
                 self.warn_of_expiry();
             }
             sleep(CERTIFICATE_FILE_POLL_INTERVAL).await;

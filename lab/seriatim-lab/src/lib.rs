@@ -23,7 +23,6 @@ pub mod cli;
 use std::process::ExitCode;
 
 /// The entry point of the `seriatim-lab` binary. See `seriatim::main` for why it is in the library.
-#[must_use]
 pub fn main() -> ExitCode {
     let cli: cli::LabCli = seriatim::parse_arguments();
     seriatim::run(&mut tokio::runtime::Builder::new_multi_thread(), Box::pin(cli.run()))

@@ -280,7 +280,7 @@ fn a_tile_contains_256_leaf_hashes_or_256_subtree_roots() {
     let model = ReferenceTree::new(65_536 + 300);
     let (_, store) = TileStore::with_leaves(&model.leaves);
     let mut expected = BTreeMap::new();
-    for (index, hashes) in (0..).zip(model.leaves.chunks_exact(TILE_HASHES)) {
+    for (index, hashes) in (0..).zip(model.leaves.as_chunks::<TILE_HASHES>().0) {
         expected.insert(tile(0, index), hashes.to_vec());
     }
     let roots = (0..256).map(|index| model.root(index * 256, (index + 1) * 256));

@@ -31,7 +31,7 @@ impl Peers {
                 return Err(PeerRefusal::SenderUnconfirmed);
             }
             let is_forming = request.incarnation.is_none() && request.to_key_fingerprint.is_none();
-            self.refuse_vote_if_log_empty(method, Some(request.from).filter(|_| is_forming))?;
+            self.refuse_vote_if_log_empty(method, is_forming.then_some(request.from))?;
             self.enforce_first_election_delay(&mut state, method, request.from)
         });
         if admission.is_ok() {

@@ -127,7 +127,7 @@ impl AttemptExecutor {
             }
             book.end_attempt(
                 attempt,
-                Some(failure.as_str()).filter(|_| !matches!(error, EngineError::InsufficientFunds(_))),
+                (!matches!(error, EngineError::InsufficientFunds(_))).then_some(failure.as_str()),
             );
         });
     }

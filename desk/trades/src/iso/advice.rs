@@ -167,7 +167,7 @@ impl IsoMessage {
         let is_as_stated =
             |id: &str| self.text_at("FinInstrmId/ISIN").is_none() && id.split('@').next() == Some(&symbol);
         let security =
-            match Some(symbol.as_str()).filter(|_| !self.text_at("FinInstrmId/OthrId/Id").is_some_and(is_as_stated)) {
+            match (!self.text_at("FinInstrmId/OthrId/Id").is_some_and(is_as_stated)).then_some(symbol.as_str()) {
                 Some(isin) if is_isin(isin) => wrap_in_path("ISIN", isin),
                 Some(symbol) => wrap_in_path(
                     "OthrId",

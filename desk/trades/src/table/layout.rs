@@ -18,7 +18,7 @@ use crate::fault::UnreadableFile;
 use crate::mapping::{FileMapping, NameResolver};
 use crate::text::{TextFormat, TextReader};
 
-pub(super) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
 /// The number of rows at the start of a table that are searched for the header.
 const HEADER_SEARCH_ROWS_MAX: usize = 100;
 /// The maximum number of characters of a heading that reports and messages show.

@@ -24,7 +24,7 @@ impl RowReader<'_> {
         if stated.is_some_and(|asset| currency::can_refer_to_asset(unit, asset)) {
             // The unit agrees with the row's asset. Return it anyway, because it may add an issuer or indicate
             // hundredths. A local currency name is dropped.
-            return Ok(Some(unit).filter(|_| currency::codes_for_local_name(unit).is_empty()));
+            return Ok(currency::codes_for_local_name(unit).is_empty().then_some(unit));
         }
         if self.resolve_asset(unit).is_some() || unit.contains('@') {
             return Ok(Some(unit));

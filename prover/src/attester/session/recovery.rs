@@ -80,8 +80,7 @@ impl LedgerFollower {
         limits.extend(coverage.is_tracked.then_some(u64::MAX));
         for limit in BTreeSet::from_iter(limits) {
             if let Some(start) = self.find_start_checkpoint(limit).await? {
-                self.recovery.skip_through_batch =
-                    Some(start.max(limit.min(earliest.saturating_sub(1)))).filter(|_| may_skip);
+                self.recovery.skip_through_batch = may_skip.then_some(start.max(limit.min(earliest.saturating_sub(1))));
                 self.must_reload_checkpoint = true;
                 return Ok(());
             }

@@ -162,7 +162,7 @@ impl LineSettlementLookup {
         }
         match self
             .journal
-            .get_or_assign_owning_instruction([party; 2], &found.reference, Some(instruction).filter(|_| may_claim))
+            .get_or_assign_owning_instruction([party; 2], &found.reference, may_claim.then_some(instruction))
             .await?
         {
             Some(other) if other != *instruction => Err(EngineError::ReferenceTaken(format!(

@@ -80,7 +80,7 @@ impl FileSession {
         found: &LineSettlement,
         report: &mut LineReport,
     ) -> Result<bool, EngineError> {
-        let new_claimant = Some(name.identifying_reference()).filter(|_| !self.dry_run);
+        let new_claimant = (!self.dry_run).then(|| name.identifying_reference());
         let claimant = self
             .runner
             .journal

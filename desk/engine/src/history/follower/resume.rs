@@ -77,7 +77,7 @@ impl LedgerFollower {
         let mut past_events = None;
         if !self.is_continuity_verified() && !added.is_empty() && retained_from.batch < next_batch {
             let (events, beginning) = self.open_retained_events(1, &added).await?;
-            (past_events, retained_from) = (Some(events).filter(|_| beginning.batch < next_batch), beginning);
+            (past_events, retained_from) = ((beginning.batch < next_batch).then_some(events), beginning);
         } else if previous_incarnation.is_none() && retained_from == HistoryPoint::BEGINNING {
             retained_from = retained_history_start(&self.client).await?;
         }
