@@ -45,9 +45,3 @@ NODES: {{ join "," $addresses }}
 {{- end -}}
 {{ toYaml $files }}
 {{- end }}
-
-{{/* Not empty if the operator overrides the rollout guard. Its policies see only the annotations of the object that changes. */}}
-{{- define "seriatim.isForced" -}}
-{{- $nodes := lookup "apps/v1" "StatefulSet" .Release.Namespace "seriatim-node" -}}
-{{- if dig "metadata" "annotations" "seriatim/force-rollout" "" $nodes | eq "true" }}true{{ end }}
-{{- end }}

@@ -34,8 +34,8 @@ kind: StatefulSet
 metadata:
   name: seriatim-node
   {{- include "seriatim.metadata" (list $ "node") | nindent 2 }}
-  {{- if and .Values.governed (include "seriatim.restoring" .) }}
-  annotations: {seriatim/restore: {{ if .Values.restore.from }}needs-hash{{ else }}has-hash{{ end }}}
+  {{- if include "seriatim.restoring" . }}
+  annotations: {seriatim/restore: {{ if not .Values.restore.from }}has-hash{{ else if .Values.governed }}needs-hash{{ else }}started{{ end }}}
   {{- end }}
 spec:
   serviceName: seriatim-nodes

@@ -45,6 +45,10 @@ spec:
       message: >-
         a restore is in progress. Set restore.acceptState to its state hash, or annotate the StatefulSet with
         seriatim/force-rollout=true to abandon it
+    - expression: >-
+        variables.ready == 0 || !(object.metadata.?annotations[?'seriatim/restore'].orValue('') in ['needs-hash', 'started'])
+      message: >-
+        this revision starts a restore, which would stop the running nodes. Deploy the current values again
 ---
 # Refuses fewer replicas if that stops a node that may be a voter. It is evaluated once for each node's pod.
 apiVersion: admissionregistration.k8s.io/v1

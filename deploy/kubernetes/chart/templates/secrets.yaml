@@ -6,7 +6,7 @@ metadata:
   name: {{ quote $name }}
   {{- include "seriatim.metadata" (list $ "") | nindent 2 }}
   # The volumes survive an uninstall, and so must the keys that belong to them.
-  annotations: {helm.sh/resource-policy: keep{{ if and (eq $name $.Values.tls.secrets.node) (include "seriatim.isForced" $) }}, seriatim/force-rollout: "true"{{ end }}}
+  annotations: {helm.sh/resource-policy: keep}
 type: Opaque
 {{- with $files }}
 data:
