@@ -230,10 +230,10 @@ ALL_FEATURES=(-p workspace-features)
 build_quickly() { cargo build --locked "${ALL_FEATURES[@]}" -p "$1" --bin "$1"; }
 
 # link_as_release PROGRAM: links the quick build into $target_dir/release, unless Cargo has built the program there.
-# Cargo's own file is a link to, or a copy of, one in release/deps.
+# Cargo's own file is a link to, or a copy of, one in release/build.
 link_as_release() {
     local link="$target_dir/release/$1" built
-    for built in "$target_dir/release/deps/$1"-*; do
+    for built in "$target_dir/release/build/$1"/*/out/"$1"; do
         ! cmp -s "$built" "$link" || return 0
     done
     mkdir -p "$target_dir/release"

@@ -1,6 +1,7 @@
 //! Reads ISO 20022 messages and their business headers from XML, and flattens each message into a list of element paths
 //! and values.
 
+use std::error::Error;
 use std::io::{ErrorKind, Read};
 use std::sync::Arc;
 
@@ -331,7 +332,7 @@ fn resolve_entity(name: &BytesRef<'_>) -> Option<String> {
 
 fn xml_error(line: u64, fault: quick_xml::Error) -> UnreadableFile {
     let quick_xml::Error::Io(cause) = &fault else {
-        let fault: String = fault.to_string().chars().take(200).collect();
+        let fault: String = fault.source().unwrap_or(&fault).to_string().chars().take(200).collect();
         return UnreadableFile::at_line(line, format!("the XML is not well-formed: {fault}"));
     };
     match cause.kind() == ErrorKind::FileTooLarge {

@@ -1,6 +1,7 @@
 //! Reads the zip archive of an xlsx or ods file and the XML inside it, and enforces size limits on both.
 
 use std::cell::Cell;
+use std::error::Error;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::rc::Rc;
 
@@ -124,7 +125,7 @@ impl<R: Read + Seek> WorkbookArchive<R> {
             event_budget.set(XML_EVENT_BYTES_MAX);
             let event = reader.read_event_into(&mut buffer).map_err(|fault| match (event_budget.get(), fault) {
                 (0, _) => too_large_error(format!("{name} has a string of more than 256 KiB")),
-                (_, fault) => corruption_error(format!("{name}: {fault}")),
+                (_, fault) => corruption_error(format!("{name}: {}", fault.source().unwrap_or(&fault))),
             })?;
             match event {
                 Event::Start(_) if depth == DEPTH_MAX => {

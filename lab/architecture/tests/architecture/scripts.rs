@@ -127,7 +127,7 @@ fn the_demo_replaces_only_its_own_link_in_the_release_directory() {
     assert_eq!(link(), "second");
 
     rebuild("target/release/seriatim", "optimised");
-    write(&checkout, "target/release/deps/seriatim-0123456789abcdef", "optimised");
+    write(&checkout, "target/release/build/seriatim/0123456789abcdef/out/seriatim", "optimised");
     assert_eq!(link(), "optimised");
 }
 

@@ -1,12 +1,11 @@
 //! Runs the `seriatim` binary, which finds `seriatim-lab` in its own directory.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// Returns the path of the `seriatim` binary, which Cargo puts one directory above the test executables.
+/// Returns the path of the `seriatim` binary, which Cargo puts beside `seriatim-lab`.
 pub(crate) fn binary_path() -> PathBuf {
-    let test_executable = std::env::current_exe().unwrap();
-    let product = test_executable.ancestors().nth(2).unwrap().join("seriatim");
+    let product = Path::new(env!("CARGO_BIN_EXE_seriatim-lab")).with_file_name("seriatim");
     assert!(product.exists(), "{} is missing: run ./test seriatim-lab", product.display());
     product
 }
