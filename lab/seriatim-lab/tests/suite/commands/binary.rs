@@ -1,13 +1,13 @@
 //! Runs the `seriatim` binary, which finds `seriatim-lab` in its own directory.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Output};
 
-/// Returns the path of the `seriatim` binary, which Cargo puts beside `seriatim-lab`.
+/// Returns the path of the `seriatim` binary, which Cargo puts in a directory above the test executables.
 pub(crate) fn binary_path() -> PathBuf {
-    let product = Path::new(env!("CARGO_BIN_EXE_seriatim-lab")).with_file_name("seriatim");
-    assert!(product.exists(), "{} is missing: run ./test seriatim-lab", product.display());
-    product
+    let test_executable = std::env::current_exe().unwrap();
+    let mut candidates = test_executable.ancestors().map(|directory| directory.join("seriatim"));
+    candidates.find(|file| file.is_file()).expect("`seriatim` is missing: run ./test seriatim-lab")
 }
 
 pub(crate) fn run_seriatim(arguments: &[&str]) -> Output {
