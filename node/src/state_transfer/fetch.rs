@@ -229,7 +229,13 @@ impl StateFetcher {
         let poll = self.poll_while_hashing(&cosigners, leader, index, &decide).await;
         let Some(plan) = decide(&poll) else {
             progress.record_failed_poll(&poll, leader, index, has_enough_cosigners);
-            return Err(poll.describe_blocking_reason(&cosigners, goal, index));
+            let reason = poll.describe_blocking_reason(&cosigners, goal, index);
+            return Err(match self.accepted_state_hash.filter(|_| poll.leader_hashes.is_some()) {
+                Some(accepted) => {
+                    format!("--accept-state is {accepted}, but node {leader} has another state: {reason}")
+                }
+                None => reason,
+            });
         };
         Ok(DownloadableState { log_index: index, plan, addresses: cosigners.reachable_nodes })
     }

@@ -345,6 +345,7 @@ async fn new_members_join_a_restored_ledger_from_the_state_that_its_governors_si
     })
     .await;
     wait_for_warning(&cluster, 5, &format!("node 4 offers the state {verified_state}")).await;
+    wait_for_warning(&cluster, 5, &format!("--accept-state is {}, but node 4", Hash::from_bytes([1; 32]))).await;
     cluster.stop_node(5).await;
     let first = [(4, cluster.address(4))];
     let edit = |config: &mut NodeConfig| {
