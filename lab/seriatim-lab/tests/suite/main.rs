@@ -4,3 +4,4 @@
 mod block;
 mod strategies;
 mod commands;
+mod entry_points;
