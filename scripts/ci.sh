@@ -112,7 +112,7 @@ contention() { scripts/find-flaky-tests; }
 
 planted_bugs() {
     prepare
-    cargo test --locked "${ALL_FEATURES[@]}" -p chaos-tests -p sequencer -p ledger -p state -p client --features client/injected-bugs,chaos-tests/injected-bugs,sequencer/injected-bugs,ledger/injected-bugs,state/injected-bugs \
+    cargo test --locked "${ALL_FEATURES[@]}" -p chaos-tests -p sequencer -p ledger -p state -p client -p seriatim-lab --features seriatim-lab/injected-bugs,client/injected-bugs,chaos-tests/injected-bugs,sequencer/injected-bugs,ledger/injected-bugs,state/injected-bugs \
         --lib --test suite --no-fail-fast -- --nocapture injected_bugs:: injected_bugs_are_detected
 }
 

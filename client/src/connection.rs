@@ -15,6 +15,5 @@ pub(crate) mod access;
 pub(crate) mod submitter;
 pub mod party_file;
 pub mod holdings;
-pub mod idempotency;
 pub mod continuity;
 pub mod archive;

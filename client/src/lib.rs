@@ -25,6 +25,8 @@
 mod transaction;
 mod connection;
 mod verification;
+#[doc(hidden)]
+pub mod write;
 mod funding;
 pub mod testkit;
 pub mod settle;
@@ -43,15 +45,12 @@ pub use connection::client::{
 pub use connection::policy::{
     ChangeOutcome, KeySigner, PolicySigner, PolicyStatus, RecoveryStatus, SigningContent, sign_policy_change,
 };
-#[doc(hidden)]
-pub use connection::rebuild::RebuildCounter;
 pub use connection::retry::RetryPolicy;
 pub use connection::route::ConfigurationFault;
 pub use connection::signer::Signer;
 pub use connection::submitter::{PendingOutcomes, Submitter, SubmitterOptions};
-pub use connection::{continuity, holdings, idempotency, party_file};
+pub use connection::{continuity, holdings, party_file};
 pub use funding::account::Account;
-pub use funding::legs::{allocations_fitting_one_refund, allocations_to_settle};
 pub use funding::strategy;
 pub use funding::wallet::{Balance, Claim, Wallet, WalletOptions};
 pub use ledger::reference_retention::{ForgottenReferences, ReferenceStatus};
@@ -87,3 +86,4 @@ pub use verification::heads::{HeadFault, HeadTracker, TrustedNodes, TrustedNodes
 pub use verification::proof::{InvalidProof, ProvedTransaction, SettlementProof, TransactionProof};
 pub use verification::receipts::{ReceiptStore, ReceiptStoreFault};
 pub use verification::{trust, verdict};
+pub use write::legs::{allocations_fitting_one_refund, allocations_to_settle};

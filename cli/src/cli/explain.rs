@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use anyhow::bail;
 use clap::Args;
 use client::{AccountFault, Shortage};
+use desk_engine::EngineError;
 use ledger::Rejection;
 use proto::Problem;
 use proto::problem::{
@@ -90,6 +91,7 @@ pub(crate) fn catalogue_entry_for(fault: &anyhow::Error) -> Option<CatalogueEntr
         let problem = problem.or_else(|| cause.downcast_ref::<AccountFault>().map(AccountFault::code));
         let problem = problem.or_else(|| cause.downcast_ref::<Shortage>().map(Shortage::code));
         let problem = problem.or_else(|| cause.downcast_ref::<client::SwapFault>().map(client::SwapFault::code));
+        let problem = problem.or_else(|| cause.downcast_ref::<EngineError>().map(EngineError::code));
         problem.or_else(|| cause.downcast_ref::<Rejection>().map(Rejection::code))
     });
     code.and_then(find_catalogue_entry)

@@ -4,6 +4,7 @@ mod arguments;
 mod interruption;
 mod keyring;
 mod session;
+mod write;
 mod lookups;
 mod proof;
 mod history;
@@ -106,7 +107,9 @@ async fn dispatch(arguments: WalletArguments, progress: SubmissionProgress) -> a
     let (book, files) = (|| AddressBook::load(&book_file), || KeyFiles::find(&key, &sign_with, needs_all_keys));
     let connect = || {
         let validity = prepare.as_ref().map(|_| submit_within.unwrap_or(REQUEST_VALIDITY));
-        anyhow::Ok(validity.into_iter().fold(endpoints.client_builder()?, client::ClientBuilder::validity).connect()?)
+        // A file for later signing includes no head, because a transaction with a pruned head cannot be rebuilt.
+        let builder = endpoints.client_builder()?.sign_observed_head(prepare.is_none());
+        anyhow::Ok(validity.into_iter().fold(builder, client::ClientBuilder::validity).connect()?)
     };
     let open = async |party: Option<Party>, consistency| {
         let files = files()?;

@@ -2,10 +2,8 @@
 //! the client included in it. The caller is responsible for funding the new transaction.
 
 use ledger::Rejection;
-use proto::Problem;
 
 use crate::connection::client::Client;
-use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::outcome::Outcome;
 
 /// The maximum number of times that a transaction is rebuilt with a new expiry and head. One rebuild is enough unless a
@@ -14,14 +12,14 @@ pub(crate) const REBUILDS_MAX: u32 = 3;
 
 /// Counts how often an operation's transaction has been rebuilt with a new expiry and head.
 #[derive(Debug, Default)]
-pub struct RebuildCounter {
+pub(crate) struct RebuildCounter {
     count: u32,
 }
 
 impl RebuildCounter {
     /// Corrects the client's clock from the outcome, and returns whether to build the transaction again. If so, no copy
     /// of the old transaction can commit.
-    pub fn should_rebuild(&mut self, client: &Client, outcome: &Outcome) -> bool {
+    pub(crate) fn should_rebuild(&mut self, client: &Client, outcome: &Outcome) -> bool {
         client.observe_log_time(outcome);
         // Rebuild only after the first expiry. That rejection corrects the client's clock, so a second expiry must have
         // another cause.
@@ -29,15 +27,5 @@ impl RebuildCounter {
         let is_outdated = is_first_expiry || outcome.is_valid_for_too_long() || outcome.is_rejected_for_unknown_head();
         self.count += u32::from(is_outdated);
         is_outdated && self.count <= REBUILDS_MAX
-    }
-
-    /// Updates a transaction with a new expiry time and the latest ledger head that the client has observed.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Client::begin`].
-    pub async fn refresh_expiry_and_head(client: &Client, transaction: &mut TransactionBuilder) -> Result<(), Problem> {
-        let (context, head) = client.context_and_head().await?;
-        transaction.renew(context).observed_head = head;
-        Ok(())
     }
 }

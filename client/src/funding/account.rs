@@ -8,27 +8,24 @@ use std::sync::Arc;
 
 use ledger::note::AssetName;
 use ledger::view::LiveOutput;
-use ledger::{AssetDescription, AssetType, LogTime, OutputId, Party, Quantity, SettlementReference, Symbol, Terms};
+use ledger::{AssetDescription, AssetType, Leg, LogTime, Party, Quantity, SettlementReference, Symbol, Terms};
 use proto::Problem;
 use proto::convert::Proposal;
 use seams::compiled_once;
 
 use crate::connection::client::{Client, IdempotencyKeys};
-use crate::connection::rebuild::REBUILDS_MAX;
 use crate::connection::signer::Signer;
-use crate::funding::legs::{
-    allocations_fitting_one_refund, allocations_to_settle, replace_spent_allocations, required_funds, unfunded_legs,
-};
 use crate::funding::wallet::{Claim, Wallet, WalletOptions};
 use crate::transaction::build_fault::BuildFault;
-use crate::transaction::builder::{TransactionBuilder, build_chained_atomic_group};
 use crate::transaction::faults::AccountFault;
 use crate::transaction::key::Key;
-use crate::transaction::outcome::{Outcome, Unresolved, spent_input};
+use crate::transaction::outcome::{Outcome, Unresolved};
 use crate::transaction::outputs::allocations_of;
-use crate::transaction::prepared::Prepared;
+use crate::transaction::swap::check_terms;
+use crate::write::Write;
+use crate::write::legs::allocations_fitting_one_refund;
+use crate::write::request::Request;
 
-use execution::RequiredInputs;
 use funding::FundsWaitQueues;
 
 /// A low-level handle that acts for one party, with one transaction per operation. Clones share their wallet.
@@ -130,15 +127,13 @@ impl Account {
         Self { submit_observer: Some(SubmitObserver(Arc::new(observer))), ..self.clone() }
     }
 
-    fn party_and_reference(&self) -> Option<(Party, SettlementReference)> {
-        self.reference.clone().map(|reference| (self.party(), reference))
-    }
-
-    fn prepare_with_reference(&self, transaction: &mut TransactionBuilder) -> Result<Prepared, BuildFault> {
-        if let Some((party, reference)) = self.party_and_reference() {
-            transaction.reference(party, reference);
-        }
-        transaction.prepare()
+    /// Executes any kind of write, under the account's reference.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::transfer`].
+    #[doc(hidden)]
+    pub async fn execute(&self, write: Write) -> Result<Outcome, AccountFault> {
+        Ok(self.execute_with_body(write).await?.0)
     }
 
     /// The party that the account acts for.
@@ -171,10 +166,7 @@ impl Account {
     /// If the quantity is not positive, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn issue(&self, symbol: Symbol, to: Party, quantity: Quantity) -> Result<Outcome, AccountFault> {
-        self.execute_operation(RequiredInputs::NONE, &mut |transaction, _| {
-            Ok(vec![self.prepare_with_reference(transaction.issue(self.asset(symbol), to, quantity))?])
-        })
-        .await
+        self.execute(Write::Issue(Leg { payer: self.party(), receiver: to, asset: self.asset(symbol), quantity })).await
     }
 
     /// Sets the name and decimals of an asset that this party issues. They cannot be changed later.
@@ -183,11 +175,7 @@ impl Account {
     /// If there are too many decimals, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn describe(&self, symbol: Symbol, name: AssetName, decimals: u8) -> Result<Outcome, AccountFault> {
-        let description = AssetDescription { asset: self.asset(symbol), name, decimals };
-        self.execute_operation(RequiredInputs::NONE, &mut |transaction, _| {
-            Ok(vec![transaction.describe(description.clone()).prepare()?])
-        })
-        .await
+        self.execute(Write::Describe(AssetDescription { asset: self.asset(symbol), name, decimals })).await
     }
 
     /// Destroys supply of an asset that this party issues, out of its own positions.
@@ -200,23 +188,8 @@ impl Account {
     /// Returns the same errors as [`Self::transfer`].
     #[compiled_once]
     pub async fn redeem(&self, symbol: Symbol, quantity: Quantity) -> Result<Outcome, AccountFault> {
-        let (asset, party) = (self.asset(symbol), self.party());
-        self.execute_idempotent_operation(
-            RequiredInputs::Funds(&[(asset, quantity)], 0),
-            None,
-            &mut |transaction, inputs| {
-                if self.reference.is_none() {
-                    return Ok(vec![transaction.spend_all(inputs).redeem(asset, party, quantity).prepare()?]);
-                }
-                let mut payment = transaction.clone();
-                payment.spend_all(inputs).transfer(party, party, asset, quantity);
-                build_chained_atomic_group(
-                    self.prepare_with_reference(&mut payment)?,
-                    transaction.redeem(asset, party, quantity),
-                )
-            },
-        )
-        .await
+        let issuer = self.party();
+        self.execute(Write::Redeem(Leg { payer: issuer, receiver: issuer, asset: self.asset(symbol), quantity })).await
     }
 
     /// Pays `quantity` of `asset` to `to`. The payment was made if the outcome is [`Outcome::Committed`], and may have
@@ -227,15 +200,7 @@ impl Account {
     /// ledger cannot be read. This call has then paid nothing.
     #[compiled_once]
     pub async fn transfer(&self, to: Party, asset: AssetType, quantity: Quantity) -> Result<Outcome, AccountFault> {
-        self.execute_idempotent_operation(
-            RequiredInputs::Funds(&[(asset, quantity)], 0),
-            None,
-            &mut |transaction, inputs| {
-                transaction.spend_all(inputs).transfer(self.party(), to, asset, quantity);
-                Ok(vec![self.prepare_with_reference(transaction)?])
-            },
-        )
-        .await
+        self.execute(Write::pay(Leg { payer: self.party(), receiver: to, asset, quantity })).await
     }
 
     /// Merges the largest free positions of an asset into one, as many as one transaction may consume. Skips positions
@@ -245,11 +210,8 @@ impl Account {
     /// If the party has no free position of the asset, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn merge(&self, asset: AssetType) -> Result<Outcome, AccountFault> {
-        let positions_to_merge = self.mergeable_positions(&asset, self.client.cluster().await?.limits.inputs_max);
-        self.execute_operation(RequiredInputs::Outputs(&positions_to_merge), &mut |transaction, inputs| {
-            Ok(vec![transaction.spend_all(inputs).prepare()?])
-        })
-        .await
+        let inputs_max = self.client.cluster().await?.limits.inputs_max;
+        self.execute(Write::Merge(self.mergeable_positions(&asset, inputs_max))).await
     }
 
     /// Reserves positions in the wallet for this party's side of a swap. Uses at most half of a transaction's input
@@ -264,8 +226,9 @@ impl Account {
         let inputs_max = self.client.cluster().await?.limits.inputs_max / 2;
         let claims = self.claim_funds(&[(asset, quantity)], inputs_max, &mut self.client.new_call_deadline()).await;
         if matches!(claims, Err(AccountFault::Shortage(_)))
+            && let Some(reference) = self.reference.clone()
             && let Some(repeat) =
-                self.client.find_duplicate_rejection(&IdempotencyKeys::new(self.party_and_reference(), [])).await?
+                self.client.find_duplicate_rejection(&IdempotencyKeys::new([(self.party(), reference)], [])).await?
         {
             return Err(BuildFault::from(repeat).into());
         }
@@ -283,24 +246,8 @@ impl Account {
         terms: &Terms,
         expires_at: LogTime,
     ) -> Result<(Outcome, Option<Proposal>), AccountFault> {
-        let if_own_leg = |(leg, payer)| (payer == self.party()).then_some(leg);
-        let legs: Vec<u16> = unfunded_legs(terms, &[]).into_iter().filter_map(if_own_leg).collect();
-        if legs.is_empty() {
-            return Err(AccountFault::NothingToFund);
-        }
-        let needs = required_funds(terms, &legs)?;
-        let mut body = None;
-        let outcome = self
-            .execute_idempotent_operation(RequiredInputs::Funds(&needs, 0), Some(terms), &mut |transaction, inputs| {
-                transaction.spend_all(inputs);
-                for leg in &legs {
-                    transaction.propose(terms, *leg, expires_at);
-                }
-                let prepared = self.prepare_with_reference(transaction)?;
-                body = Some(prepared.body().clone());
-                Ok(vec![prepared])
-            })
-            .await?;
+        let request = Request::Propose { terms: terms.clone(), expires_at };
+        let (outcome, body) = self.execute_with_body(Write::Request(request)).await?;
         let (Outcome::Committed { record, .. }, Some(body)) = (&outcome, body) else { return Ok((outcome, None)) };
         let proposal = Proposal { terms: terms.clone(), allocations: allocations_of(&terms.id(), record, &body) };
         self.wallet.learn(&proposal);
@@ -315,34 +262,11 @@ impl Account {
     /// Returns the errors of [`Self::transfer`], and also fails if another party has not funded its leg yet.
     #[compiled_once]
     pub async fn settle(&self, proposal: &Proposal) -> Result<Outcome, AccountFault> {
-        let Proposal { terms, allocations } = proposal;
-        let mut selected_allocations = allocations_to_settle(allocations, &self.party(), self.client.now());
-        let open = unfunded_legs(terms, &selected_allocations);
-        if let Some(&(leg, payer)) = open.iter().find(|(_, payer)| *payer != self.party()) {
-            return self.check_for_duplicate(Err(AccountFault::Unfunded { leg, payer }), Some(terms)).await;
+        // A request would treat a single leg as a payment, which the ledger does not record as settled.
+        if proposal.terms.legs.len() == 1 {
+            check_terms(&proposal.terms, &self.client.cluster().await?.limits).map_err(BuildFault::from)?;
         }
-        let open: Vec<u16> = open.into_iter().map(|(leg, _)| leg).collect();
-        let needs = required_funds(terms, &open)?;
-        let mut replacements = if selected_allocations.len() < allocations.len() { REBUILDS_MAX } else { 0 };
-        loop {
-            let outcome = self
-                .execute_idempotent_operation(
-                    RequiredInputs::Funds(&needs, selected_allocations.len()),
-                    Some(terms),
-                    &mut |transaction, inputs| {
-                        Ok(vec![self.prepare_with_reference(
-                            transaction.spend_all(inputs).settle(terms, &selected_allocations),
-                        )?])
-                    },
-                )
-                .await?;
-            self.remove_consumed_allocations(&selected_allocations, &outcome);
-            let Some(rejection) = outcome.rejection().filter(|_| replacements > 0) else { return Ok(outcome) };
-            if !replace_spent_allocations(&self.client, terms, &mut selected_allocations, rejection).await {
-                return Ok(outcome);
-            }
-            replacements -= 1;
-        }
+        self.execute(Write::Request(Request::Settle(proposal.clone()))).await
     }
 
     /// Rejects a proposal that names this party, and returns its allocations to their payers.
@@ -354,7 +278,9 @@ impl Account {
     /// If this party is not a party to the terms, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn reject(&self, proposal: &Proposal) -> Result<Outcome, AccountFault> {
-        self.refund(&proposal.allocations, RefundKind::Reject(&proposal.terms)).await
+        let terms = &proposal.terms;
+        self.refund(&proposal.allocations, |allocations| Write::Reject(Proposal { terms: terms.clone(), allocations }))
+            .await
     }
 
     /// Withdraws allocations of this party, in several transactions if necessary, as [`Self::reject`] does.
@@ -363,7 +289,7 @@ impl Account {
     /// If an allocation is spent or in use, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn withdraw(&self, allocations: &[LiveOutput]) -> Result<Outcome, AccountFault> {
-        self.refund(allocations, RefundKind::WithdrawByPayer).await
+        self.refund(allocations, Write::Withdraw).await
     }
 
     /// Refunds this party's expired allocations, in several transactions if necessary, as [`Self::reject`] does.
@@ -372,55 +298,21 @@ impl Account {
     /// If an allocation is spent or in use, or the ledger cannot be read.
     #[compiled_once]
     pub async fn expire(&self, allocations: &[LiveOutput]) -> Result<Outcome, AccountFault> {
-        self.refund(allocations, RefundKind::Expire).await
+        self.refund(allocations, Write::Expire).await
     }
 
-    async fn refund(&self, mut remaining: &[LiveOutput], refund: RefundKind<'_>) -> Result<Outcome, AccountFault> {
+    async fn refund(
+        &self,
+        mut remaining: &[LiveOutput],
+        to_write: impl Fn(Vec<LiveOutput>) -> Write,
+    ) -> Result<Outcome, AccountFault> {
         loop {
             let (batch, rest) = remaining.split_at(allocations_fitting_one_refund(remaining).len());
-            let needs = if matches!(refund, RefundKind::Reject(_)) {
-                RequiredInputs::NONE
-            } else {
-                RequiredInputs::Outputs(batch)
-            };
-            let outcome = self
-                .execute_operation(needs, &mut |transaction, inputs| {
-                    let transaction = match refund {
-                        RefundKind::Reject(terms) => transaction.reject(terms, batch, self.party()),
-                        RefundKind::WithdrawByPayer => inputs.iter().fold(transaction, TransactionBuilder::withdraw),
-                        RefundKind::Expire => inputs.iter().fold(transaction, TransactionBuilder::expire),
-                    };
-                    Ok(vec![transaction.prepare()?])
-                })
-                .await?;
-            self.remove_consumed_allocations(batch, &outcome);
+            let outcome = self.execute(to_write(batch.to_vec())).await?;
             if rest.is_empty() || !outcome.is_committed() {
                 return Ok(outcome);
             }
             remaining = rest;
         }
     }
-
-    fn remove_consumed_allocations(&self, allocations: &[LiveOutput], outcome: &Outcome) {
-        match outcome {
-            Outcome::Committed { .. } => {
-                let ids: Vec<OutputId> = allocations.iter().map(|output| output.id).collect();
-                self.wallet.forget(&ids);
-            }
-            Outcome::Rejected { rejection, .. } => self.wallet.forget(spent_input(rejection).as_slice()),
-            Outcome::Refused { .. } | Outcome::Unknown { .. } => {}
-        }
-    }
-}
-
-/// How allocations are returned to their payers.
-#[derive(Clone, Copy)]
-enum RefundKind<'a> {
-    Reject(&'a Terms),
-    WithdrawByPayer,
-    Expire,
-}
-
-fn claimed_outputs(claims: &[Claim]) -> Vec<LiveOutput> {
-    claims.iter().flat_map(Claim::outputs).copied().collect()
 }

@@ -37,6 +37,7 @@ mod engine;
 mod intake;
 mod swapper;
 mod joint;
+mod joint_transaction;
 mod netting;
 mod split;
 mod command;
@@ -65,6 +66,7 @@ use sizes::RequestSizeEstimate;
 
 pub(crate) use engine::RefreshMode;
 pub(crate) use request::RequestLifetimeGuard;
+pub(crate) use swapper::outcome_to_result;
 
 pub use command::{CoSigner, SignsAll};
 pub use config::{StrategyConfig, StrategyConfigFault};

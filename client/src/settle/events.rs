@@ -16,10 +16,10 @@ use seams::compiled_once;
 use seams::sync::Mutex;
 
 use super::feed::ChangeFeed;
-use super::reads::fetch_body;
 use super::settlement::{assets_of, copy_proposal_details};
 use super::{Account, Amount, Asset, CONCURRENT_LOOKUPS_MAX, Cursor, Error, Kind, Ledger, Settlement};
 use crate::Client;
+use crate::write::fetch_body;
 
 /// The maximum number of accounts in one event stream, equal to the number of read credentials that a node accepts.
 const ACCOUNTS_MAX: usize = 16_384;

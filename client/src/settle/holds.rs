@@ -4,13 +4,14 @@
 use std::time::Duration;
 
 use ledger::books::hold::{hold_marker_leg, payment_leg_of_hold};
-use ledger::{Contract, EventKind, Leg, Party};
+use ledger::{Contract, Leg, Party};
 use proto::convert::Proposal;
 use seams::compiled_once;
 
-use super::proposals::{CreateProposalOperation, map_expiry_to_proposal_ended};
+use super::proposals::{map_expiry_to_proposal_ended, proposal};
 use super::write::{WriteCallContext, WriteOperation, parse_reference};
 use super::{Account, Amount, Error, ErrorKind, Settlement, Transfer};
+use crate::write::Write;
 use crate::{ReferenceForms, allocations_to_settle};
 
 impl Account {
@@ -42,7 +43,7 @@ impl Account {
             return Err(Error::invalid_argument("the hold would expire at once: increase `expires_in`"));
         }
         let legs = vec![amount.to_leg(self.party(), to)?, hold_marker_leg(to)];
-        self.write(reference, CreateProposalOperation { legs, amounts: vec![amount], expires_in }).await
+        self.write(reference, proposal(legs, vec![amount], expires_in)).await
     }
 
     /// Captures a payment hold, which pays its whole amount to this party. The payer chooses that amount, so check the
@@ -89,7 +90,7 @@ impl WriteOperation for CaptureHoldOperation {
     type Output = Settlement;
 
     async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
-        let (account, reference) = (&call.account, call.reference()?);
+        let account = &call.account;
         let Proposal { terms, mut allocations } =
             account.fetch_funded_proposal(self.payer, &self.payer_reference, None).await?;
         let Some(payment) = self.find_payment_leg(&terms.legs) else {
@@ -97,24 +98,19 @@ impl WriteOperation for CaptureHoldOperation {
             return Err(Error::with_code(ErrorKind::Rejected, (432, "TradeMismatch"), message));
         };
         allocations.retain(|output| matches!(output.contract, Contract::Allocation(locked) if locked.leg == 0));
-        let funds = allocations_to_settle(&allocations, &self.receiver, account.client().now());
+        let allocations = allocations_to_settle(&allocations, &self.receiver, account.client().now());
         let transfer = Transfer::new(&payment, &account.ledger().find_asset(payment.asset).await?);
-        let submission = call.build_and_submit(|transaction| {
-            transaction
-                .settle(&terms, &funds)
-                .reference(self.receiver, reference)
-                .issue_supply_for_leg(&hold_marker_leg(self.receiver));
-        });
+        let id = terms.id();
+        let committed = call.execute(&Write::Capture(Proposal { terms, allocations }), &[]).await;
         Ok(Settlement {
-            terms: Some(terms.id()),
-            ..call.build_settlement(submission.await.map_err(map_expiry_to_proposal_ended)?, vec![transfer])
+            terms: Some(id),
+            ..call.build_settlement(committed.map_err(map_expiry_to_proposal_ended)?, vec![transfer])
         })
     }
 
     async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
-        call.find_original_acceptance(self.payer, &self.payer_reference, |event| {
-            event.kind == EventKind::Settled && self.find_payment_leg(&event.legs).is_some()
-        })
-        .await
+        let legs_of_hold =
+            |legs: &[Leg]| self.find_payment_leg(legs).into_iter().chain([hold_marker_leg(self.receiver)]).collect();
+        call.find_original_acceptance(self.payer, &self.payer_reference, legs_of_hold).await
     }
 }

@@ -1,19 +1,16 @@
-//! Operations that need no counterparty's consent: paying, issuing and defining an asset.
-
-use std::collections::BTreeMap;
+//! Operations that need no counterparty's consent: paying, issuing, redeeming and defining an asset.
 
 use ledger::note::DECIMALS_MAX;
-use ledger::{AssetDescription, AssetType, EventKind, Leg, Limits, Party, Terms};
+use ledger::{AssetDescription, AssetType, Limits, Party, Terms};
 use proto::convert::Proposal;
 use seams::compiled_once;
 
-use super::write::{CommittedTransaction, WriteCallContext, WriteOperation};
-use super::{Account, Amount, Asset, Error, ErrorKind, Kind, Settlement, Transfer};
-use crate::connection::idempotency::matches_kind_and_legs;
-use crate::funding::legs::required_funds;
+use super::referenced::ReferencedWrite;
+use super::write::{WriteCallContext, WriteOperation};
+use super::{Account, Amount, Asset, Error, ErrorKind, Settlement};
 use crate::funding::strategy::Request;
 use crate::quoted_text;
-use crate::transaction::faults::{Shortage, Unsettled};
+use crate::write::{FirstStep, Write};
 
 impl Account {
     /// Pays another party. Repeating the call returns the original payment.
@@ -30,24 +27,24 @@ impl Account {
     /// may not count.
     #[compiled_once]
     pub async fn pay(&self, reference: &str, to: Party, amount: Amount) -> Result<Settlement, Error> {
-        let payment = PaymentOperation { kind: EventKind::Paid, leg: amount.to_leg(self.party(), to)?, amount };
+        let leg = amount.to_leg(self.party(), to)?;
         let (call, add_reference) =
             (self.new_write_context(reference)?, |error: Error| error.with_reference(reference));
-        let (mut slot, mut failure) = (call.join_reference_queue(), None);
+        let write = Write::pay(leg);
+        let payment = ReferencedWrite::new(write.clone(), amount);
+        let (mut slot, mut step) = (call.join_reference_queue(), FirstStep::Attempt);
         // Make the first attempt without spawning a task, which would cost as much CPU time as funding the payment. The
         // strategy completes the attempt even if the caller stops polling, so a task is needed only after a failure.
         if !call.needs_duplicate_check().map_err(add_reference)? && !slot.0.must_wait() {
-            let pending = call
-                .enqueue_with_funding_strategy(payment.to_request(), Some(Box::new(slot)))
-                .map_err(add_reference)?;
+            let request = Request::pay(leg.payer, to, leg.asset, leg.quantity, 0);
+            let pending = call.enqueue_with_funding_strategy(request, Some(Box::new(slot))).map_err(add_reference)?;
             match self.wait_for_background_work(pending, call.deadline).await.map_err(add_reference)? {
-                Ok(settled) => return Ok(payment.to_settlement(&call, settled.into())),
-                Err(fault) => {
-                    (slot, failure) = (call.join_reference_queue(), Some(payment.amount.asset().payment_error(fault)))
-                }
+                Ok(settled) => return Ok(payment.to_settlement(&call, &write, settled)),
+                Err(fault) => step = FirstStep::Recover(call.funding_error(&write, &payment.amounts, fault)),
             }
+            slot = call.join_reference_queue();
         }
-        Box::pin(call.spawn_and_wait(payment, slot, failure)).await.map_err(add_reference)
+        Box::pin(call.spawn_and_wait(payment, slot, step)).await.map_err(add_reference)
     }
 
     /// Makes up to 64 payments atomically, in any assets. A repeated call may list the payments in any order. Each
@@ -76,9 +73,14 @@ impl Account {
         if let [(to, amount)] = payments {
             return self.pay(reference, *to, amount.clone()).await;
         }
-        let legs = payments.iter().map(|(to, amount)| amount.to_leg(self.party(), *to)).collect::<Result<_, _>>()?;
-        let assets = payments.iter().map(|(_, amount)| (amount.asset().id(), amount.asset().clone())).collect();
-        self.write(reference, AtomicPaymentsOperation { legs, assets_by_type: assets }).await
+        let legs: Vec<_> =
+            payments.iter().map(|(to, amount)| amount.to_leg(self.party(), *to)).collect::<Result<_, _>>()?;
+        let define = move |call: &WriteCallContext| {
+            let terms = Terms::referenced(legs.clone(), &call.account.party(), call.reference_forms.plain());
+            Write::Request(Request::Settle(Proposal { terms, allocations: Vec::new() }))
+        };
+        let amounts = payments.iter().map(|(_, amount)| amount.clone()).collect();
+        self.write(reference, ReferencedWrite { define: Box::new(define), amounts }).await
     }
 
     /// Creates new units of this party's own asset, and pays them to `to`.
@@ -100,7 +102,31 @@ impl Account {
                 leg.asset
             )));
         }
-        self.write(reference, PaymentOperation { kind: EventKind::Issued, leg, amount }).await
+        self.write(reference, ReferencedWrite::new(Write::Issue(leg), amount)).await
+    }
+
+    /// Destroys units of an asset that this party issues, taking them from its own balance. To redeem a holder's funds,
+    /// have the holder pay them to this party first.
+    ///
+    /// ```
+    /// # client::example!(alice, usd => {
+    /// alice.redeem("withdrawal-2", usd.amount("250")?).await?;
+    /// assert_eq!(alice.balance(&usd).await?.total(), &usd.amount("750")?);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if the asset has another issuer, or any error of [`Self::pay`].
+    #[compiled_once]
+    pub async fn redeem(&self, reference: &str, amount: Amount) -> Result<Settlement, Error> {
+        let leg = amount.to_leg(self.party(), self.party())?;
+        if leg.asset.issuer != self.party() {
+            return Err(Error::invalid_argument(format_args!(
+                "only its issuer can redeem {}: pay the amount to the issuer",
+                leg.asset
+            )));
+        }
+        self.write(reference, ReferencedWrite::new(Write::Redeem(leg), amount)).await
     }
 
     /// Permanently sets the name and decimals of an asset that this party issues. The symbol acts as the idempotency
@@ -126,100 +152,6 @@ impl Account {
     }
 }
 
-struct PaymentOperation {
-    kind: EventKind,
-    leg: Leg,
-    amount: Amount,
-}
-
-impl PaymentOperation {
-    fn to_request(&self) -> Request {
-        Request::Settle(Proposal { terms: Terms { legs: vec![self.leg], nonce: 0 }, allocations: Vec::new() })
-    }
-
-    fn to_settlement(&self, call: &WriteCallContext, committed: CommittedTransaction) -> Settlement {
-        call.build_settlement(committed, vec![Transfer::new(&self.leg, self.amount.asset())]).with_event_kind(self.kind)
-    }
-}
-
-impl WriteOperation for PaymentOperation {
-    type Output = Settlement;
-
-    async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
-        let (leg, asset) = (&self.leg, self.amount.asset());
-        let committed_transaction = if self.kind == EventKind::Issued {
-            let reference = call.reference()?;
-            Box::pin(call.build_and_submit(|transaction| {
-                transaction.issue(leg.asset, leg.receiver, leg.quantity).reference(leg.payer, reference);
-            }))
-            .await?
-        } else {
-            call.fund_and_submit(self.to_request(), asset).await?
-        };
-        Ok(self.to_settlement(call, committed_transaction))
-    }
-
-    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
-        match call
-            .find_original_settlement(call.reference_status().await?, |event| {
-                matches_kind_and_legs(event, self.kind, &[self.leg])
-            })
-            .await?
-        {
-            Some(other) if other.kind == Kind::Redemption => Err(Error::reference_conflict(other)),
-            found => Ok(found),
-        }
-    }
-}
-
-/// The operation that implements `pay_many`: several payments that settle atomically as the legs of one set of terms.
-struct AtomicPaymentsOperation {
-    legs: Vec<Leg>,
-    assets_by_type: BTreeMap<AssetType, Asset>,
-}
-
-impl AtomicPaymentsOperation {
-    /// Converts a failure to an [`Error`]. A `Shortage` does not name its asset, so the asset is inferred from the
-    /// required amount if that is unambiguous.
-    fn payment_error(&self, terms: &Terms, fault: Unsettled) -> Error {
-        if let Unsettled::Shortage(
-            Shortage::Insufficient { wanted: required, .. } | Shortage::Locked { wanted: required, .. },
-        ) = fault
-        {
-            let mut needs = required_funds(terms, &Vec::from_iter((0..).take(self.legs.len()))).unwrap_or_default();
-            needs.retain(|(_, needed)| *needed == required);
-            if let [(asset, _)] = needs[..] {
-                return self.assets_by_type[&asset].payment_error(fault);
-            }
-        }
-        Error::from_unsettled(fault)
-    }
-}
-
-impl WriteOperation for AtomicPaymentsOperation {
-    type Output = Settlement;
-
-    async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
-        let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain());
-        let request = Request::Settle(Proposal { terms: terms.clone(), allocations: Vec::new() });
-        let settled = call
-            .enqueue_with_funding_strategy(request, None)?
-            .await
-            .map_err(|fault| self.payment_error(&terms, fault))?;
-        Ok(Settlement {
-            terms: Some(terms.id()),
-            ..call.build_settlement(settled.into(), Transfer::from_legs(&self.legs, &self.assets_by_type))
-        })
-    }
-
-    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
-        call.find_original_settlement(call.reference_status().await?, |event| {
-            matches_kind_and_legs(event, EventKind::Settled, &self.legs)
-        })
-        .await
-    }
-}
-
 impl WriteOperation for AssetDescription {
     type Output = Asset;
 
@@ -230,7 +162,7 @@ impl WriteOperation for AssetDescription {
     }
 
     async fn attempt(&self, call: &WriteCallContext) -> Result<Asset, Error> {
-        call.build_and_submit(|transaction| _ = transaction.describe(self.clone())).await?;
+        call.execute(&Write::Describe(self.clone()), &[]).await?;
         Ok(Asset::new(self.asset, Some(self.clone())))
     }
 

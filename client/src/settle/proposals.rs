@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
 use ledger::view::LiveOutput;
-use ledger::{Contract, EventKind, Leg, Party, Rejection, SettlementEvent, Terms, TermsId};
+use ledger::{Contract, EventKind, Leg, Party, Rejection, Terms, TermsId};
 use proto::convert::{Consistency, Proposal, TermsStatus};
 use seams::compiled_once;
 
+use super::referenced::ReferencedWrite;
 use super::trade::ValidatedTrade;
 use super::write::{WriteCallContext, WriteOperation};
 use super::{Account, Amount, Error, ErrorKind, Settlement, State, Trade, Transfer, to_millis};
-use crate::connection::idempotency::{have_same_legs, matches_kind_and_legs};
-use crate::funding::legs::allocations_fitting_one_refund;
 use crate::funding::strategy::Request;
-use crate::{ReferenceForms, quoted_text};
+use crate::write::{Content, Write, have_same_legs};
+use crate::{ReferenceForms, allocations_fitting_one_refund, quoted_text};
 
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(600);
 
@@ -37,11 +37,7 @@ impl Account {
             trade.validate_for_party(self.party(), reference)?.legs,
             vec![trade.amount_to_deliver.clone(), trade.amount_to_receive.clone()],
         );
-        self.write(
-            reference,
-            CreateProposalOperation { legs, amounts, expires_in: trade.expires_in.unwrap_or(DEFAULT_EXPIRY) },
-        )
-        .await
+        self.write(reference, proposal(legs, amounts, trade.expires_in.unwrap_or(DEFAULT_EXPIRY))).await
     }
 
     /// Accepts the counterparty's proposal, which settles the trade. The proposal must have the same reference, unless
@@ -158,38 +154,15 @@ pub(super) fn map_expiry_to_proposal_ended(error: Error) -> Error {
     if error.code() == 204 { proposal_ended_error("has expired") } else { error }
 }
 
-/// The operation that creates a proposal or a payment hold. It allocates funds to the first leg, which the caller pays.
-pub(super) struct CreateProposalOperation {
-    pub(super) legs: Vec<Leg>,
-    /// The amount of each leg, excluding the placeholder second leg of a payment hold.
-    pub(super) amounts: Vec<Amount>,
-    pub(super) expires_in: Duration,
-}
-
-impl WriteOperation for CreateProposalOperation {
-    type Output = Settlement;
-
-    async fn attempt(&self, call: &WriteCallContext) -> Result<Settlement, Error> {
-        let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain());
-        let (id, expires_at) = (terms.id(), call.account.client().now().plus_millis(to_millis(self.expires_in)));
-        let committed_transaction =
-            call.fund_and_submit(Request::Propose { terms, expires_at }, self.amounts[0].asset()).await?;
-        let transfers =
-            self.legs.iter().zip(&self.amounts).map(|(leg, amount)| Transfer::new(leg, amount.asset())).collect();
-        Ok(Settlement {
-            state: State::Proposed,
-            terms: Some(id),
-            expires_at: Some(expires_at),
-            ..call.build_settlement(committed_transaction, transfers)
+/// Returns the operation that creates a proposal or a payment hold.
+pub(super) fn proposal(legs: Vec<Leg>, amounts: Vec<Amount>, expires_in: Duration) -> ReferencedWrite {
+    let define = move |call: &WriteCallContext| {
+        Write::Request(Request::Propose {
+            terms: Terms::referenced(legs.clone(), &call.account.party(), call.reference_forms.plain()),
+            expires_at: call.account.client().now().plus_millis(to_millis(expires_in)),
         })
-    }
-
-    async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
-        // Compare only the legs and not the event kind, because a desk may have settled the same trade without a
-        // proposal.
-        call.find_original_settlement(call.reference_status().await?, |event| have_same_legs(&event.legs, &self.legs))
-            .await
-    }
+    };
+    ReferencedWrite { define: Box::new(define), amounts }
 }
 
 struct AcceptProposalOperation(ValidatedTrade);
@@ -217,7 +190,7 @@ impl WriteOperation for AcceptProposalOperation {
             return Err(Error::with_code(ErrorKind::Rejected, (432, "TradeMismatch"), message));
         }
         let committed_transaction = call
-            .fund_and_submit(Request::Settle(proposal), trade.amount_to_deliver.asset())
+            .execute(&Write::Request(Request::Settle(proposal)), std::slice::from_ref(&trade.amount_to_deliver))
             .await
             .map_err(map_expiry_to_proposal_ended)?;
         Ok(self.0.to_settlement(call, committed_transaction, &terms))
@@ -225,35 +198,32 @@ impl WriteOperation for AcceptProposalOperation {
 
     async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
         let ValidatedTrade { trade, legs, counterparty_reference: proposer_reference } = &self.0;
-        call.find_original_acceptance(trade.counterparty, proposer_reference, |event| {
-            matches_kind_and_legs(event, EventKind::Settled, legs)
-        })
-        .await
+        call.find_original_acceptance(trade.counterparty, proposer_reference, |_| legs.clone()).await
     }
 }
 
 impl WriteCallContext {
     /// Returns the original settlement of a repeated acceptance, like [`Self::find_original_settlement`], and also
-    /// checks that it settled the proposal that `proposer_reference` identifies.
+    /// checks that it settled the proposal that `proposer_reference` identifies. `expected_legs` receives the
+    /// original's legs.
     pub(super) async fn find_original_acceptance(
         &self,
         proposer: Party,
         proposer_reference: &ReferenceForms,
-        is_same_write: impl FnOnce(&SettlementEvent) -> bool,
+        expected_legs: impl FnOnce(&[Leg]) -> Vec<Leg>,
     ) -> Result<Option<Settlement>, Error> {
         let status = self.reference_status().await?;
-        if status.found.is_none() {
-            return Ok(None);
-        }
+        let Some((event, _)) = &status.found else { return Ok(None) };
         // Compare the terms too, because two proposals can have equal amounts. The proposer's reference is older than
         // the caller's, so it may already be pruned.
-        let resolved_terms = self.account.resolve_terms_id(proposer, proposer_reference).await?;
-        let is_same_proposal = |event: &SettlementEvent| match resolved_terms {
-            _ if event.terms == proposer_reference.plain().as_str().parse().ok() => true,
-            Some(terms) => event.terms == Some(terms),
-            None => event.nonce == Terms::referenced(Vec::new(), &proposer, proposer_reference.plain()).nonce,
+        let name = proposer_reference.plain();
+        let terms = match self.account.resolve_terms_id(proposer, proposer_reference).await? {
+            _ if event.terms == name.as_str().parse().ok() => event.terms,
+            None => Some(Terms::referenced(event.legs.clone(), &proposer, name).id()),
+            resolved => resolved,
         };
-        self.find_original_settlement(status, |event| is_same_write(event) && is_same_proposal(event)).await
+        let content = Content { terms, ..Content::new(EventKind::Settled, &expected_legs(&event.legs)) };
+        self.find_original_settlement(status, &content).await
     }
 }
 
@@ -281,11 +251,11 @@ impl WriteOperation for CancelProposalOperation {
         let mut remaining = allocations.as_slice();
         while !remaining.is_empty() {
             let chunk = allocations_fitting_one_refund(remaining);
-            let submission = call.build_and_submit(|transaction| match should_withdraw {
-                true => chunk.iter().for_each(|allocation| _ = transaction.withdraw(allocation)),
-                false => _ = transaction.reject(&terms, chunk, party),
-            });
-            submission.await.map_err(|error| {
+            let refund = match should_withdraw {
+                true => Write::Withdraw(chunk.to_vec()),
+                false => Write::Reject(Proposal { terms: terms.clone(), allocations: chunk.to_vec() }),
+            };
+            call.execute(&refund, &[]).await.map_err(|error| {
                 if remaining.len() < allocations.len() { error.with_transient(true) } else { error }
             })?;
             remaining = &remaining[chunk.len()..];

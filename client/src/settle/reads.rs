@@ -5,18 +5,16 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ledger::reference_retention::ReferenceStatus;
-use ledger::transaction::ReceivedTransaction;
 use ledger::view::LiveOutput;
-use ledger::{Body, Contract, LogTime, Party, SettlementEvent, TermsId, TransactionId};
+use ledger::{Contract, LogTime, Party, SettlementEvent, TermsId, TransactionId};
 use proto::convert::{Consistency, Proposal, TermsStatus};
-use proto::{Problem, ProblemKind};
 use seams::compiled_once;
 use tokio::time::{sleep, timeout};
 
 use super::settlement::{assets_of, copy_proposal_details};
 use super::write::parse_reference;
-use super::{Account, CONCURRENT_LOOKUPS_MAX, Error, Settlement, State, Transfer};
-use crate::{Client, ReferenceForms, idempotency};
+use super::{Account, CONCURRENT_LOOKUPS_MAX, Error, Kind, Settlement, State, Transfer};
+use crate::{ReferenceForms, write};
 
 /// Returns a generator of polling intervals, which grow exponentially from about one commit's latency to 500 ms.
 pub(super) fn poll_intervals() -> impl FnMut() -> Duration {
@@ -133,7 +131,7 @@ impl Account {
         party: Party,
         forms: &ReferenceForms,
     ) -> Result<ReferenceStatus, Error> {
-        idempotency::look_up_reference_with(forms, |form| {
+        write::look_up_reference_with(forms, |form| {
             let client = self.client().clone();
             self.state
                 .reference_lookups
@@ -187,6 +185,15 @@ impl Account {
             found.state = State::Expired;
         }
         Ok(Some(found))
+    }
+
+    /// Determines whether an issuer's payment to itself is a redemption. A pruned transaction yields [`Kind::Other`].
+    pub(super) async fn classify_self_payment(&self, transaction: TransactionId) -> Result<Kind, Error> {
+        Ok(match write::is_redemption(self.client(), transaction).await? {
+            Some(true) => Kind::Redemption,
+            Some(false) => Kind::Payment,
+            None => Kind::Other,
+        })
     }
 
     /// Returns the final state of terms that a transaction has settled or refunded, or `None` if there is no such
@@ -294,16 +301,4 @@ fn latest_expiry(proposal: &Proposal) -> Option<LogTime> {
         Contract::Position(_) | Contract::Grant(_) => None,
     };
     proposal.allocations.iter().filter_map(expiry).max()
-}
-
-/// Fetches a transaction's body. Returns `None` if the body was pruned.
-pub(super) async fn fetch_body(
-    client: &Client,
-    id: TransactionId,
-    consistency: Consistency,
-) -> Result<Option<Body>, Problem> {
-    let Some(bytes) = client.transaction(&id, consistency, true).await?.body else { return Ok(None) };
-    let decoded_transaction = ReceivedTransaction::decode(&bytes)
-        .map_err(|fault| Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string()))?;
-    Ok(Some(decoded_transaction.into_transaction().body))
 }

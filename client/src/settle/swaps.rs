@@ -11,10 +11,10 @@ use seams::compiled_once;
 use tokio::time::sleep;
 
 use super::trade::ValidatedTrade;
-use super::write::{CommittedTransaction, WriteCallContext, WriteOperation};
+use super::write::{WriteCallContext, WriteOperation, require_committed};
 use super::{Account, Error, ErrorKind, Settlement, Trade, to_millis};
-use crate::connection::idempotency::{have_same_legs, matches_kind_and_legs};
 use crate::funding::strategy::{OpenOffer, SwapOptions, Swapper};
+use crate::write::{Content, have_same_legs};
 use crate::{SwapAcceptance, SwapFault, SwapOffer, look_alike};
 
 /// How long the error of a failed swap is retained, so that [`Account::wait`] can report it to the countersigning
@@ -155,10 +155,7 @@ impl ValidatedTrade {
         if status.found.is_some() {
             call.account.state.swaps.lock().offers_by_reference.remove(call.reference_forms.plain());
         }
-        // Also match an accepted proposal, because the same trade may have settled that way instead of as a swap.
-        let was_accepted = status.ended.as_ref().is_some_and(|(end, _)| end.kind == EventKind::Settled);
-        let kind = if was_accepted { EventKind::Proposed } else { EventKind::Settled };
-        call.find_original_settlement(status, |event| matches_kind_and_legs(event, kind, &self.legs)).await
+        call.find_original_settlement(status, &Content::new(EventKind::Settled, &self.legs)).await
     }
 }
 
@@ -291,11 +288,8 @@ impl WriteOperation for CountersignOfferOperation {
     }
 
     async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<SwapStep>, Error> {
-        let terms = Some(self.1.terms().id());
-        let found = call.find_original_settlement(call.reference_status().await?, |event| {
-            event.terms == terms && matches_kind_and_legs(event, EventKind::Settled, &self.0.legs)
-        });
-        Ok(found.await?.map(SwapStep::Settled))
+        let content = Content { terms: Some(self.1.terms().id()), ..Content::new(EventKind::Settled, &self.0.legs) };
+        Ok(call.find_original_settlement(call.reference_status().await?, &content).await?.map(SwapStep::Settled))
     }
 }
 
@@ -367,15 +361,16 @@ impl WriteOperation for CompleteSwapOperation {
         };
         let committed_transaction = match open_offer {
             Some(open_offer) => {
-                let settle_result = open_offer.settle(acceptance).map_err(Error::from_swap_fault)?.await;
-                settle_result.map(CommittedTransaction::from).map_err(Error::from_unsettled)
+                open_offer.settle(acceptance).map_err(Error::from_swap_fault)?.await.map_err(Error::from_unsettled)
             }
             None => {
                 let latest = side.swapper_and_options(call)?.1.latest_expiry(account.client().now());
                 check_expiry_within_limit(Some(latest), acceptance.body().valid_until)?;
                 let prepared_transaction =
                     acceptance.verify_without_offer(&context, &terms, account.party(), &reference);
-                call.sign_and_submit(prepared_transaction.map_err(Error::from_swap_fault)?).await
+                call.submit(vec![prepared_transaction.map_err(Error::from_swap_fault)?])
+                    .await
+                    .and_then(|(outcome, _)| require_committed(outcome))
             }
         };
         let committed_transaction = committed_transaction.map_err(map_to_offer_expired)?;

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use ledger::{Leg, Party, Terms};
 
-use super::write::{CommittedTransaction, WriteCallContext, parse_reference};
+use super::write::{WriteCallContext, parse_reference};
 use super::{Amount, Error, Settlement, Transfer};
 use crate::ReferenceForms;
+use crate::funding::strategy::Settled;
 
 /// An exchange with a counterparty, in which both transfers happen or neither does. Each party states its own side, and
 /// the trade settles only if the two sides match.
@@ -95,12 +96,7 @@ impl ValidatedTrade {
         Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain())
     }
 
-    pub(super) fn to_settlement(
-        &self,
-        call: &WriteCallContext,
-        committed: CommittedTransaction,
-        terms: &Terms,
-    ) -> Settlement {
+    pub(super) fn to_settlement(&self, call: &WriteCallContext, committed: Settled, terms: &Terms) -> Settlement {
         let Trade { counterparty, amount_to_deliver: deliver, amount_to_receive: receive, .. } = &self.trade;
         let transfer =
             |leg: &Leg| Transfer::new(leg, if leg.payer == *counterparty { receive } else { deliver }.asset());

@@ -1,12 +1,5 @@
-//! The retry loop that makes every write idempotent.
-//!
-//! ```text
-//! attempt ── committed ──► result
-//!    ▲  └─── failed ──► read the ledger ── already done ──► original result, or a conflict
-//!    └─── transient ────────┴── otherwise ──► error
-//! ```
-//! The ledger rejects a reused reference, so a new write can be submitted without reading the ledger first. Invariants:
-//! 1. A failure is reported as definite only after a later linearizable read has shown that the write is not on the ledger.
+//! Runs an account's writes through [`at_most_once`], each in its own task and until its deadline. Invariants:
+//! 1. A failure is reported as definite only after a linearizable read has shown that the write is not on the ledger.
 //! 2. An account's writes with one reference run one at a time, so none is rejected while an earlier one is in flight.
 
 use std::sync::atomic::Ordering;
@@ -14,7 +7,7 @@ use std::time::Duration;
 
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::reference_retention::ReferenceStatus;
-use ledger::{LogTime, SettlementEvent, SettlementReference, TransactionId};
+use ledger::{Body, LogTime, SettlementReference};
 use proto::ProblemKind;
 use proto::convert::Consistency;
 use seams::compiled_once;
@@ -23,10 +16,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::{RESTORE_CHECK_INTERVAL, TIME_LEFT_FOR_RETRY_MIN, timeout_message};
 use super::reference_queue::QueueSlot;
-use super::{Account, Asset, Error, ErrorKind, Settlement, State, Transfer};
-use crate::funding::strategy::{self, Request, RequestLifetimeGuard};
+use super::{Account, Amount, Error, ErrorKind, Settlement, State, Transfer};
+use crate::funding::strategy::{self, Request, RequestLifetimeGuard, Settled, Unsettled};
+use crate::transaction::faults::Shortage;
 use crate::transaction::outcome::SignedSubmission;
-use crate::{Outcome, Prepared, RebuildCounter, ReferenceForms, TransactionBuilder};
+use crate::write::{self, Content, FirstStep, Write, WriteSteps, at_most_once};
+use crate::{Outcome, Prepared, ReferenceForms};
 
 /// The maximum time between a call and its `not_after` deadline: 30 days. This gives an earliest possible commit time,
 /// from which the client determines whether the call's reference may have been pruned.
@@ -36,21 +31,7 @@ const TIME_TO_NOT_AFTER_MS_MAX: u64 = 30 * 86_400_000;
 /// Duplicate writes tend to arrive in bursts.
 const REFERENCE_LOOKUPS_AFTER_DUPLICATE: u32 = 8;
 
-/// The id, batch number and log time of a committed transaction.
-#[derive(Clone, Copy)]
-pub(super) struct CommittedTransaction {
-    transaction: TransactionId,
-    batch: u64,
-    time: Option<LogTime>,
-}
-
-impl From<strategy::Settled> for CommittedTransaction {
-    fn from(settled: strategy::Settled) -> Self {
-        Self { transaction: settled.transaction, batch: settled.batch, time: settled.kept.log_time }
-    }
-}
-
-/// An idempotent operation on the ledger, such as a payment or a proposal, which `WriteCallContext::run` retries.
+/// An idempotent operation on the ledger, such as a payment or a proposal, which [`at_most_once`] retries.
 pub(super) trait WriteOperation: Send + Sync + 'static {
     type Output: Send;
 
@@ -76,6 +57,39 @@ pub(super) struct WriteCallContext {
     pub(super) deadline: Instant,
 }
 
+impl<W: WriteOperation> WriteSteps for (WriteCallContext, W) {
+    type Output = W::Output;
+    type Error = Error;
+
+    async fn attempt(&mut self) -> Result<W::Output, Error> {
+        self.1.attempt(&self.0).await
+    }
+
+    /// Looks up the write with retries. Also fails if the write can never commit.
+    async fn find_original(&self, _failure: Option<&Error>) -> Result<Option<W::Output>, Error> {
+        let (call @ WriteCallContext { account, deadline, .. }, write) = self;
+        let read = || async {
+            let elapsed_not_after = account.not_after_if_passed().await?;
+            match (write.find_existing_result(call).await?, elapsed_not_after) {
+                (None, Some(time)) => Err(account.not_after_passed_error(time).await),
+                (found, _) => Ok(found),
+            }
+        };
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        Box::pin(account.ledger().retry_read(remaining, read)).await.map_err(Error::map_unavailable_to_outcome_unknown)
+    }
+
+    async fn prepare_retry(&mut self, failure: Error, retries: u32) -> Result<(), Error> {
+        if !failure.is_transient() {
+            return Err(failure);
+        }
+        sleep(self.0.account.client().jittered_backoff(retries)).await;
+        let time_needed =
+            if failure.kind() == ErrorKind::Unavailable { TIME_LEFT_FOR_RETRY_MIN } else { Duration::ZERO };
+        if Instant::now() + time_needed < self.0.deadline { Ok(()) } else { Err(Error::outcome_unknown(failure)) }
+    }
+}
+
 pub(super) fn parse_reference(text: &str) -> Result<ReferenceForms, Error> {
     text.parse().map_err(|fault| Error::invalid_argument(format_args!("the reference {fault}")))
 }
@@ -85,7 +99,7 @@ impl Account {
     pub(super) async fn write<W: WriteOperation>(&self, reference: &str, write: W) -> Result<W::Output, Error> {
         let call = self.new_write_context(reference)?;
         let slot = call.join_reference_queue();
-        call.spawn_and_wait(write, slot, None).await.map_err(|error| error.with_reference(reference))
+        call.spawn_and_wait(write, slot, FirstStep::Attempt).await.map_err(|error| error.with_reference(reference))
     }
 
     pub(super) fn new_write_context(&self, reference: &str) -> Result<WriteCallContext, Error> {
@@ -166,13 +180,13 @@ impl WriteCallContext {
             || limit.is_some_and(|(not_after, now)| now >= not_after))
     }
 
-    /// Runs the write's retry loop in a new task, and waits for the result. `failure` is the error of an attempt that
-    /// the caller has already made, if any.
+    /// Runs the write's retry loop in a new task, and waits for the result. A lookup precedes the first attempt if
+    /// a duplicate is likely.
     pub(super) async fn spawn_and_wait<W: WriteOperation>(
         self,
         write: W,
         (mut slot, in_flight): (QueueSlot, watch::Receiver<()>),
-        failure: Option<Error>,
+        mut step: FirstStep<Error>,
     ) -> Result<W::Output, Error> {
         let (account, deadline) = (self.account.clone(), self.deadline);
         let task = seams::tasks::spawn(async move {
@@ -180,65 +194,18 @@ impl WriteCallContext {
             if timeout_at(deadline, slot.wait()).await.is_err() {
                 return Err(Error::outcome_unknown("an earlier call with this reference is still in flight"));
             }
-            let needs_duplicate_check = failure.is_none()
+            if matches!(step, FirstStep::Attempt)
                 && (self.needs_duplicate_check()?
-                    || write.needs_duplicate_check(&self, slot.is_reference_recently_used));
-            self.run(&write, needs_duplicate_check, failure).await
+                    || write.needs_duplicate_check(&self, slot.is_reference_recently_used))
+            {
+                step = FirstStep::LookUp;
+            }
+            at_most_once(&mut (self, write), step).await
         });
         account
             .wait_for_background_work(task, deadline)
             .await?
             .unwrap_or_else(|stopped| Err(Error::outcome_unknown(stopped)))
-    }
-
-    async fn run<W: WriteOperation>(
-        &self,
-        write: &W,
-        needs_duplicate_check: bool,
-        mut first_failure: Option<Error>,
-    ) -> Result<W::Output, Error> {
-        if needs_duplicate_check && let Some(output) = Box::pin(self.look_up_existing_result(write)).await? {
-            return Ok(output);
-        }
-        let mut retries = 0;
-        loop {
-            let failure = match first_failure.take() {
-                Some(failure) => failure,
-                None => match write.attempt(self).await {
-                    Ok(output) => return Ok(output),
-                    Err(failure) => failure,
-                },
-            };
-            if !is_injected(InjectedBug::EarlierAttemptNotLookedUp)
-                && let Some(output) = Box::pin(self.look_up_existing_result(write)).await?
-            {
-                return Ok(output);
-            }
-            if !failure.is_transient() {
-                return Err(failure);
-            }
-            sleep(self.account.client().jittered_backoff(retries)).await;
-            retries += 1;
-            let time_needed =
-                if failure.kind() == ErrorKind::Unavailable { TIME_LEFT_FOR_RETRY_MIN } else { Duration::ZERO };
-            if Instant::now() + time_needed >= self.deadline {
-                return Err(Error::outcome_unknown(failure));
-            }
-        }
-    }
-
-    /// Looks up whether the write is already on the ledger, with retries. Fails if the write can never commit.
-    async fn look_up_existing_result<W: WriteOperation>(&self, write: &W) -> Result<Option<W::Output>, Error> {
-        let account = &self.account;
-        let read = || async {
-            let elapsed_not_after = account.not_after_if_passed().await?;
-            match (write.find_existing_result(self).await?, elapsed_not_after) {
-                (None, Some(time)) => Err(account.not_after_passed_error(time).await),
-                (found, _) => Ok(found),
-            }
-        };
-        let remaining = self.deadline.saturating_duration_since(Instant::now());
-        account.ledger().retry_read(remaining, read).await.map_err(Error::map_unavailable_to_outcome_unknown)
     }
 
     /// Returns the call's normalised reference, or an error if the reference cannot be used for a new settlement.
@@ -262,38 +229,75 @@ impl WriteCallContext {
         Ok(status)
     }
 
-    /// Returns the settlement that already uses the reference, with `is_repeat` set. Fails with a reference conflict if
-    /// `is_same_write` returns false for that settlement's event.
+    /// Returns the settlement that already uses the reference, with `is_repeat` set. Fails with a reference conflict
+    /// unless `content` repeats that settlement.
     pub(super) async fn find_original_settlement(
         &self,
         status: ReferenceStatus,
-        is_same_write: impl FnOnce(&SettlementEvent) -> bool,
+        content: &Content,
     ) -> Result<Option<Settlement>, Error> {
-        let is_same_write = status.found.as_ref().is_some_and(|(event, _)| is_same_write(event));
-        match self.account.settlement_from_status(status).await? {
-            Some(other) if !is_same_write && !is_injected(InjectedBug::RepeatContentUnchecked) => {
-                Err(Error::reference_conflict(other))
-            }
-            found => Ok(found.map(|original| Settlement { is_repeated_request: true, ..original })),
+        let original = Content::of_original(self.account.client(), &status).await?;
+        match self.account.settlement_from_status(status).await?.zip(original) {
+            Some((other, original)) if !content.repeats(&original) => Err(Error::reference_conflict(other)),
+            found => Ok(found.map(|(original, _)| Settlement { is_repeated_request: true, ..original })),
         }
     }
 
     /// Builds the [`Settlement`] for a transaction that this call committed.
     pub(super) fn build_settlement(
         &self,
-        CommittedTransaction { transaction, batch, time }: CommittedTransaction,
+        Settled { transaction, batch, kept, .. }: Settled,
         transfers: Vec<Transfer>,
     ) -> Settlement {
         let references = vec![(self.account.party(), self.reference_forms.plain().clone())];
-        Settlement { batch: Some(batch), time, references, ..Settlement::new(State::Settled, transaction, transfers) }
+        Settlement {
+            batch: Some(batch),
+            time: kept.log_time,
+            references,
+            ..Settlement::new(State::Settled, transaction, transfers)
+        }
     }
 
-    /// Funds and submits a request that pays `asset`, using the account's contention strategy.
-    pub(super) async fn fund_and_submit(&self, request: Request, asset: &Asset) -> Result<CommittedTransaction, Error> {
-        self.enqueue_with_funding_strategy(request, None)?
-            .await
-            .map(CommittedTransaction::from)
-            .map_err(|fault| asset.payment_error(fault))
+    /// Funds, signs and submits a write. `amounts` has the assets in which to report a shortage.
+    pub(super) async fn execute(&self, write: &Write, amounts: &[Amount]) -> Result<Settled, Error> {
+        let Write::Request(request) = write else { return Box::pin(self.execute_alone(write, amounts)).await };
+        let result = self.enqueue_with_funding_strategy(request.clone(), None)?.await;
+        result.map_err(|fault| self.funding_error(write, amounts, fault))
+    }
+
+    /// Executes a write that the account's strategy cannot batch.
+    async fn execute_alone(&self, write: &Write, amounts: &[Amount]) -> Result<Settled, Error> {
+        let reference = write.content().map(|_| self.reference()).transpose()?;
+        let mut reserved = None;
+        if let Write::Redeem(leg) = write {
+            let strategy = self.account.funding_strategy()?;
+            let reservation = strategy.reserve_for_payment(*leg).await;
+            reserved = Some((reservation.map_err(|fault| self.funding_error(write, amounts, fault))?, strategy));
+        }
+        let mut transaction = self.account.client().begin().await?;
+        transaction.renew(transaction.context().with_expiry_limit(self.account.not_after));
+        reserved.iter().for_each(|(reservation, _)| reservation.add_to(&mut transaction));
+        let members = write.build(transaction, self.account.party(), reference.as_ref());
+        let (outcome, body) = self.submit(members.map_err(Error::from_unsettled)?).await?;
+        if let Some((reservation, strategy)) = reserved {
+            reservation.finish_with_atomic_group_outcome(&strategy, &body, outcome.clone()).await;
+        }
+        Ok(Settled { transaction: body.id(), ..require_committed(outcome)? })
+    }
+
+    /// Converts a failure to an [`Error`]. A `Shortage` does not name its asset, so the asset is inferred from the
+    /// required amount if that is unambiguous.
+    pub(super) fn funding_error(&self, write: &Write, amounts: &[Amount], fault: Unsettled) -> Error {
+        let mut needs = write.required_funds(&self.account.party()).unwrap_or_default();
+        if let Unsettled::Shortage(Shortage::Insufficient { wanted, .. } | Shortage::Locked { wanted, .. }) = fault
+            && needs.len() > 1
+        {
+            needs.retain(|(_, needed)| *needed == wanted);
+        }
+        match amounts.iter().find(|amount| matches!(needs[..], [(asset, _)] if asset == amount.asset().id())) {
+            Some(amount) => amount.asset().payment_error(fault),
+            None => Error::from_unsettled(fault),
+        }
     }
 
     pub(super) fn enqueue_with_funding_strategy(
@@ -306,59 +310,25 @@ impl WriteCallContext {
         Ok(self.account.funding_strategy()?.settle_with_deadline(request, reference, self.account.not_after, guard))
     }
 
-    /// Builds and submits a transaction that spends none of the party's positions.
-    pub(super) async fn build_and_submit(
-        &self,
-        build: impl FnOnce(&mut TransactionBuilder),
-    ) -> Result<CommittedTransaction, Error> {
-        let mut transaction = self.begin_transaction().await?;
-        build(&mut transaction);
-        self.sign_and_submit(transaction.into_prepared().map_err(Error::from_unsettled)?).await
-    }
-
-    pub(super) async fn begin_transaction(&self) -> Result<TransactionBuilder, Error> {
-        let mut transaction = self.account.client().begin().await?;
-        transaction.renew(transaction.context().with_expiry_limit(self.account.not_after));
-        Ok(transaction)
-    }
-
-    pub(super) async fn sign_and_submit(&self, prepared: Prepared) -> Result<CommittedTransaction, Error> {
-        self.require_committed(self.submit(vec![prepared]).await?)
-    }
-
     /// Signs and submits a transaction or an atomic group, and tries to resolve an unknown outcome until the deadline.
-    /// An error means that nothing was sent.
+    /// Also returns the first transaction's body. An error means that nothing was sent.
     #[compiled_once]
-    pub(super) async fn submit(&self, members: Vec<Prepared>) -> Result<Outcome, Error> {
-        let (client, signers, mut signed) =
-            (self.account.client(), &[self.account.state.signer.as_dyn_signer()], Vec::new());
-        for member in members {
-            signed.push(client.sign_with(&*signers[0], member).await?.finish().map_err(Error::from_unsettled)?);
-        }
+    pub(super) async fn submit(&self, members: Vec<Prepared>) -> Result<(Outcome, Body), Error> {
+        let client = self.account.client();
+        let signers = &[self.account.state.signer.as_dyn_signer()];
+        let (signed, body) = write::sign(client, &*signers[0], members).await.map_err(Error::from_unsettled)?;
         let mut outcome = Outcome::from_group(self.account.ledger().0.submitter.enqueue(&signed).await.await);
         outcome = client.reauthorize_group(SignedSubmission::from_transactions(&signed), signers, outcome).await;
-        while let Outcome::Unknown { token, .. } = &outcome
-            && !outcome.is_unauthorised()
-            && Instant::now() < self.deadline
-        {
-            sleep(client.jittered_backoff(3)).await;
-            outcome = client.resolve_and_reauthorize(token, signers).await;
-        }
-        Ok(outcome)
+        let next_pause = || (Instant::now() < self.deadline).then(|| client.jittered_backoff(3));
+        outcome = write::resolve_while(client, signers, outcome, next_pause).await;
+        client.observe_log_time(&outcome);
+        Ok((outcome, body))
     }
+}
 
-    pub(super) fn require_committed(&self, outcome: Outcome) -> Result<CommittedTransaction, Error> {
-        // Check whether a rebuilt transaction could succeed. Rebuilds need not be counted across attempts, because the
-        // call's deadline limits them.
-        let is_outdated = RebuildCounter::default().should_rebuild(self.account.client(), &outcome);
-        match outcome {
-            Outcome::Committed { record, batch } => {
-                Ok(CommittedTransaction { transaction: record.transaction, batch, time: Some(record.log_time) })
-            }
-            Outcome::Rejected { rejection, .. } => Err(Error::from_rejection(&rejection)),
-            Outcome::Refused { problem } if is_outdated => Err(Error::from(problem).with_transient(true)),
-            Outcome::Refused { problem } => Err(problem.into()),
-            Outcome::Unknown { problem, .. } => Err(Error::outcome_unknown(problem.message)),
-        }
-    }
+/// Converts any outcome but a commit to an error. The error is transient if a rebuilt transaction could succeed.
+pub(super) fn require_committed(outcome: Outcome) -> Result<Settled, Error> {
+    let is_outdated = outcome.is_valid_for_too_long();
+    let result = strategy::outcome_to_result(outcome).map_err(Error::from_unsettled);
+    result.map_err(|error| if is_outdated { error.with_transient(true) } else { error })
 }

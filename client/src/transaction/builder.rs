@@ -217,6 +217,14 @@ impl TransactionBuilder {
         self
     }
 
+    /// Settles terms without allocations, under the parties' references.
+    pub(crate) fn settle_with_references(&mut self, terms: &Terms, references: &[(Party, SettlementReference)]) {
+        self.settle(terms, &[]);
+        for (party, reference) in references {
+            self.reference(*party, reference.clone());
+        }
+    }
+
     /// Withdraws an allocation. Its payer has to sign.
     pub fn withdraw(&mut self, allocation: &LiveOutput) -> &mut Self {
         if let Contract::Allocation(locked) = &allocation.contract {

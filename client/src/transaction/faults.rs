@@ -184,3 +184,18 @@ impl Unsettled {
         }
     }
 }
+
+#[doc(hidden)]
+impl From<AccountFault> for Unsettled {
+    fn from(fault: AccountFault) -> Self {
+        match fault {
+            AccountFault::Shortage(shortage) => shortage.into(),
+            AccountFault::Build(fault) => fault.into(),
+            AccountFault::Signature(fault) => fault.into(),
+            AccountFault::Problem(problem) => Self::Refused(problem),
+            AccountFault::Claimed => Self::Unsupported("claim specific outputs"),
+            AccountFault::NothingToFund => Self::NothingToFund,
+            AccountFault::Unfunded { leg, payer } => Self::Unfunded { leg, payer },
+        }
+    }
+}

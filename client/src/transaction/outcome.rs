@@ -66,7 +66,8 @@ impl Outcome {
 
     /// Returns the overall outcome of an atomic group: the outcome of the transaction that caused a rejection, or
     /// otherwise of the last transaction.
-    pub(crate) fn from_group(outcomes: Vec<Self>) -> Self {
+    #[doc(hidden)]
+    pub fn from_group(outcomes: Vec<Self>) -> Self {
         let is_root_cause =
             |outcome: &Self| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
         outcomes.into_iter().max_by_key(is_root_cause).expect("a submission has as many outcomes as members")

@@ -164,6 +164,14 @@ pub(super) struct ReferenceOption {
     pub(super) reference: Option<ReferenceForms>,
 }
 
+impl ReferenceOption {
+    /// Returns the reference in the spelling that a new settlement uses.
+    pub(super) fn for_new(&self) -> anyhow::Result<Option<ledger::SettlementReference>> {
+        let reference = self.reference.as_ref().map(ReferenceForms::for_new).transpose();
+        Ok(reference.map_err(|fault| anyhow::anyhow!("the reference {fault}"))?.cloned())
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub(super) enum WalletCommand {
     /// Create a key in the key file, which must not exist yet

@@ -40,7 +40,7 @@ pub(super) async fn find_by_reference(
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
     let ReferenceStatus { found, forgotten: pruned, .. } =
-        client::idempotency::look_up_reference(client, party, reference).await?;
+        client::write::look_up_reference(client, party, reference).await?;
     let reference_text = visible_text(reference.as_written().as_str());
     let Some((event, head)) = found else {
         let mut not_found = Problem::not_found("settlement with the reference", reference_text);

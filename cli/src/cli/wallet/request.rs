@@ -201,13 +201,8 @@ impl WalletSession {
         request: &SigningRequest,
     ) -> anyhow::Result<ExitCode> {
         let members = members.into_iter().map(Prepared::finish).collect::<Result<Vec<_>, _>>()?;
-        members.last().into_iter().for_each(|last| self.submission_progress.mark_submitted(&last.unresolved()));
-        // Report the outcome of the transaction that caused the atomic group's rejection, or otherwise of the group's
-        // last transaction.
-        let is_rejection_cause =
-            |outcome: &Outcome| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
-        let outcome = self.client.submit_group(&members).await.into_iter().max_by_key(is_rejection_cause);
-        let outcome = outcome.context("the request is empty")?;
+        self.submission_progress.mark_submitted(&members.last().context("the request is empty")?.unresolved());
+        let outcome = Outcome::from_group(self.client.submit_group(&members).await);
         if matches!(outcome.rejection(), Some(Rejection::InputSpent { .. } | Rejection::InputUnknown { .. })) {
             eprintln!("another transaction has used the request's funds since it was prepared: prepare it again");
         }

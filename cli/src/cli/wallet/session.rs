@@ -1,18 +1,20 @@
 //! Runs the wallet commands that need a party's key, such as `issue`, `transfer` and `propose`.
 
-use std::io::{self, Write};
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use client::strategy::Request;
+use client::write::{Content, Write};
 use client::{
     Account, AccountFault, AddressBook, Client, Consistency, DecimalAmount, NameFault, Outcome, Proposal, Signer,
     Total, with_decimals,
 };
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Command, Contract, Leg, LogTime, Party, Quantity, SettlementReference, Terms, TermsId};
+use ledger::{AssetType, Command, Contract, EventKind, Leg, LogTime, Party, Quantity, Terms, TermsId};
 use seams::saturating;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -21,7 +23,7 @@ use super::arguments::{ReferenceOption, WalletCommand};
 use super::interruption::{SubmissionProgress, unknown_outcome_detail, unknown_outcome_text};
 use super::keyring::Keyring;
 use super::request::{RecordingSigner, RequestedOperation};
-use super::{history, lookups, proposals};
+use super::{history, proposals};
 use crate::cli::naming::{NameFormatter, fetch_asset_description};
 
 /// How long a proposal stays open by default, in milliseconds.
@@ -60,6 +62,10 @@ impl WalletSession {
         if self.request_file.is_none() || self.client.is_known_private() {
             self.keys.check_read_access()?;
         }
+        // Concealing the balance takes an extra transaction, which the wallet must be able to sign now.
+        if self.request_file.is_none() && self.keys.require_spend_quorum().is_ok() {
+            self.client.conceal_balances();
+        }
         let result = Box::pin(self.execute(command)).await;
         match self.recording_signer.recorded_bodies() {
             bodies if bodies.is_empty() => result,
@@ -84,10 +90,10 @@ impl WalletSession {
             | WalletCommand::Receipt { .. } => Ok(ExitCode::SUCCESS),
             WalletCommand::Balance => self.print_balances().await,
             WalletCommand::Issue { symbol, quantity, to, given: reference_option } => {
-                let to = to.map(|to| self.address_book.party(&to)).transpose()?.unwrap_or(self.keys.party());
-                let account = self.open_account_with_reference(reference_option).await?;
-                let quantity = self.resolve_quantity(&quantity, &account.asset(symbol)).await?;
-                self.print_outcome(&account.issue(symbol, to, quantity).await?, None)
+                let payer = self.keys.party();
+                let receiver = to.map(|to| self.address_book.party(&to)).transpose()?.unwrap_or(payer);
+                let leg = self.resolve_leg(payer, receiver, &quantity, AssetType { issuer: payer, symbol }).await?;
+                self.print_outcome(&self.write(Write::Issue(leg), &reference_option).await?, None)
             }
             WalletCommand::Describe { symbol, name, decimals } => {
                 let account = self.open_account().await?;
@@ -104,17 +110,17 @@ impl WalletSession {
                 self.print_outcome(&account.describe(symbol, name, decimals).await?, None)
             }
             WalletCommand::Redeem { symbol, quantity, given: reference_option } => {
-                let account = self.open_account_with_reference(reference_option).await?;
-                let asset = account.asset(symbol);
-                let redeem_result = account.redeem(symbol, self.resolve_quantity(&quantity, &asset).await?).await;
-                self.print_outcome(&redeem_result.map_err(|fault| explain_shortage(&account, &[asset], fault))?, None)
+                let issuer = self.keys.party();
+                let leg = self.resolve_leg(issuer, issuer, &quantity, AssetType { issuer, symbol }).await?;
+                self.print_outcome(&self.write(Write::Redeem(leg), &reference_option).await?, None)
             }
             WalletCommand::Transfer { to, quantity, asset, given: reference_option } => {
-                self.transfer(self.address_book.party(&to)?, &quantity, self.resolve_asset(&asset)?, reference_option)
-                    .await
+                let receiver = self.address_book.party(&to)?;
+                let leg = self.resolve_leg(self.keys.party(), receiver, &quantity, self.resolve_asset(&asset)?).await?;
+                self.transfer(leg, &reference_option).await
             }
             WalletCommand::Propose {
-                with: counterparty,
+                with,
                 pay,
                 pay_asset,
                 receive,
@@ -122,25 +128,19 @@ impl WalletSession {
                 expires_in,
                 given: reference_option,
             } => {
-                let (counterparty, paid, received) = (
-                    self.address_book.party(&counterparty)?,
-                    self.resolve_asset(&pay_asset)?,
-                    self.resolve_asset(&receive_asset)?,
-                );
-                let paid = (paid, self.resolve_quantity(&pay, &paid).await?);
-                let received = (received, self.resolve_quantity(&receive, &received).await?);
-                self.propose(counterparty, paid, received, expires_in, reference_option).await
+                let legs = self.parse_legs(&with, (&pay, &pay_asset), (&receive, &receive_asset)).await?;
+                self.propose([legs.outgoing, legs.incoming], expires_in, &reference_option).await
             }
             WalletCommand::Proposals => {
                 proposals::list(&self.client, &self.address_book, self.keys.party(), self.is_json_output).await
             }
             WalletCommand::Accept { terms, given: reference_option } => {
-                let (account, proposal) =
-                    (self.open_account_with_reference(reference_option).await?, self.fetch_proposal(&terms).await?);
-                let payable_legs = proposal.terms.legs.iter().filter(|leg| leg.payer == account.party());
-                let needed_assets: Vec<AssetType> = payable_legs.map(|leg| leg.asset).collect();
-                let settle_result = account.settle(&proposal).await;
-                let outcome = settle_result.map_err(|fault| explain_shortage(&account, &needed_assets, fault))?;
+                let proposal = self.fetch_proposal(&terms).await;
+                if proposal.is_err() {
+                    self.require_unused_reference(&reference_option, &Content::of_acceptance(terms)).await?;
+                }
+                let proposal = proposal?;
+                let outcome = self.write(Write::Request(Request::Settle(proposal.clone())), &reference_option).await?;
                 let code = self.print_outcome(&outcome, None)?;
                 self.print_legs("settled", &outcome, &proposal.terms).await;
                 Ok(code)
@@ -173,33 +173,6 @@ impl WalletSession {
         Ok(account.on_submit(move |token| progress.mark_submitted(token)))
     }
 
-    /// Opens the party's account and attaches the `--reference` value, if given, to its operations.
-    async fn open_account_with_reference(&self, reference_option: ReferenceOption) -> anyhow::Result<Account> {
-        let (reference, account) = (self.require_unused_reference(reference_option).await?, self.open_account().await?);
-        Ok(match reference {
-            Some(reference) => account.with_reference(reference),
-            None => account,
-        })
-    }
-
-    /// Returns the `--reference` value, if given. Fails if the party has already used that reference or a look-alike
-    /// spelling of it.
-    pub(super) async fn require_unused_reference(
-        &self,
-        reference_option: ReferenceOption,
-    ) -> anyhow::Result<Option<SettlementReference>> {
-        let Some(reference) = reference_option.reference else { return Ok(None) };
-        let status = client::idempotency::look_up_reference(&self.client, &self.keys.party(), &reference).await?;
-        if let Some((event, _)) = status.found {
-            return Err(ledger::Rejection::NoteRepeated { note: 0, winner: event.transaction }.into());
-        }
-        let new = reference.for_new().map_err(|fault| anyhow::anyhow!("the reference {fault}"))?;
-        if let Some(warning) = lookups::pruned_references_warning(status.forgotten) {
-            eprintln!("warning: {}", self.reference_reuse_warning.get_or_init(|| warning));
-        }
-        Ok(Some(new.clone()))
-    }
-
     /// Parses an asset written as `SYMBOL@ISSUER` or `SYMBOL`. A bare symbol is looked up in the address book; if it is
     /// not there, this party is taken as the issuer.
     pub(super) fn resolve_asset(&self, text: &str) -> Result<AssetType, NameFault> {
@@ -209,9 +182,19 @@ impl WalletSession {
         }
     }
 
+    pub(super) async fn resolve_leg(
+        &self,
+        payer: Party,
+        receiver: Party,
+        amount: &DecimalAmount,
+        asset: AssetType,
+    ) -> anyhow::Result<Leg> {
+        Ok(Leg { payer, receiver, asset, quantity: self.resolve_quantity(amount, &asset).await? })
+    }
+
     /// Converts an amount to minor units. A number without a decimal point is already in minor units even if the asset
     /// has decimals, because scripts rely on that.
-    pub(super) async fn resolve_quantity(&self, amount: &DecimalAmount, asset: &AssetType) -> anyhow::Result<Quantity> {
+    async fn resolve_quantity(&self, amount: &DecimalAmount, asset: &AssetType) -> anyhow::Result<Quantity> {
         let decimals = fetch_asset_description(&self.client, asset).await?.map(|described| described.decimals);
         let quantity = amount
             .quantity(decimals.filter(|_| amount.has_point()))
@@ -293,54 +276,35 @@ impl WalletSession {
         Ok(ExitCode::SUCCESS)
     }
 
-    async fn transfer(
-        &self,
-        to: Party,
-        amount: &DecimalAmount,
-        asset: AssetType,
-        reference_option: ReferenceOption,
-    ) -> anyhow::Result<ExitCode> {
-        let (reference, account) = (self.require_unused_reference(reference_option).await?, self.open_account().await?);
-        let (from, quantity, wallet) =
-            (account.party(), self.resolve_quantity(amount, &asset).await?, account.wallet());
+    async fn transfer(&self, leg: Leg, reference_option: &ReferenceOption) -> anyhow::Result<ExitCode> {
+        let Leg { payer: from, receiver: to, asset, quantity } = leg;
         // With `--prepare`, prefer a transfer command, whose inputs the ledger selects. Other payments then cannot
         // invalidate it while signatures are being collected.
         if self.request_file.is_some()
-            && wallet.balance(&from, &asset).free >= quantity
-            && wallet.positions(&from, &asset).len() <= self.client.cluster().await?.limits.command_inputs_max
+            && let account = self.open_account().await?
+            && account.wallet().balance(&from, &asset).free >= quantity
+            && account.wallet().positions(&from, &asset).len() <= self.client.cluster().await?.limits.command_inputs_max
         {
-            let command = Command::Transfer { asset, from, to, quantity };
-            let prepared_command =
-                self.client.prepare_command(command, reference.map(|reference| (from, reference))).await?;
-            return self.prepare_request(RequestedOperation::Transactions(vec![prepared_command.body().clone()])).await;
+            self.require_unused_reference(reference_option, &Content::new(EventKind::Paid, &[leg])).await?;
+            let reference = reference_option.for_new()?.map(|reference| (from, reference));
+            let command =
+                self.client.prepare_command(Command::Transfer { asset, from, to, quantity }, reference).await?;
+            return self.prepare_request(RequestedOperation::Transactions(vec![command.body().clone()])).await;
         }
-        let account = reference.into_iter().fold(account, |account, reference| account.with_reference(reference));
-        let paid = account.transfer(to, asset, quantity).await;
-        self.print_outcome(&paid.map_err(|fault| explain_shortage(&account, &[asset], fault))?, None)
+        self.print_outcome(&self.write(Write::pay(leg), reference_option).await?, None)
     }
 
     async fn propose(
         &self,
-        counterparty: Party,
-        paid: (AssetType, Quantity),
-        received: (AssetType, Quantity),
+        legs @ [_, received]: [Leg; 2],
         expires_in: Option<Duration>,
-        reference_option: ReferenceOption,
+        reference_option: &ReferenceOption,
     ) -> anyhow::Result<ExitCode> {
         if expires_in == Some(Duration::ZERO) {
             bail!("--expires-in 0: the proposal would expire at once and could never settle");
         }
-        let account = self.open_account_with_reference(reference_option.clone()).await?;
-        if received.0.issuer == account.party() {
-            eprintln!("{} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER", received.0);
-        }
-        self.prompt_if_asset_never_issued(&received.0).await?;
-        let leg = |payer, receiver, (asset, quantity)| Leg { payer, receiver, asset, quantity };
-        let legs = vec![leg(account.party(), counterparty, paid), leg(counterparty, account.party(), received)];
-        let terms = match &reference_option.reference {
-            Some(reference) => Terms::referenced(legs, &account.party(), reference.plain()),
-            None => Terms { legs, nonce: self.client.nonce() },
-        };
+        self.check_asset_to_receive(&received.asset).await?;
+        let terms = self.new_terms(legs.to_vec(), reference_option);
         let expires_at = match expires_in {
             Some(time) => self.client.now().plus_millis(saturating::millis(time)),
             None if self.request_file.is_some() => {
@@ -348,14 +312,22 @@ impl WalletSession {
             }
             None => self.client.now().plus_millis(PROPOSAL_VALIDITY_MS),
         };
-        let propose_result = account.propose(&terms, expires_at).await;
-        let (outcome, _) = propose_result.map_err(|fault| explain_shortage(&account, &[paid.0], fault))?;
+        let outcome =
+            self.write(Write::Request(Request::Propose { terms: terms.clone(), expires_at }), reference_option).await?;
         if !self.is_json_output && outcome.is_committed() {
             println!("terms {}", terms.id());
         }
         let code = self.print_outcome(&outcome, Some(&terms))?;
         self.print_legs("proposed", &outcome, &terms).await;
         Ok(code)
+    }
+
+    /// Creates terms for this party's offer. Terms with a reference are the same whenever the command is repeated.
+    pub(super) fn new_terms(&self, legs: Vec<Leg>, reference_option: &ReferenceOption) -> Terms {
+        match &reference_option.reference {
+            Some(reference) => Terms::referenced(legs, &self.keys.party(), reference.plain()),
+            None => Terms { legs, nonce: self.client.nonce() },
+        }
     }
 
     /// Lists the legs of a committed transaction on standard error, because scripts parse the standard output.
@@ -372,7 +344,10 @@ impl WalletSession {
 
     /// Warns if the asset has never been issued, and asks for confirmation in a terminal. This is not an error, because
     /// a script may propose a trade before the asset is issued.
-    pub(super) async fn prompt_if_asset_never_issued(&self, asset: &AssetType) -> anyhow::Result<()> {
+    pub(super) async fn check_asset_to_receive(&self, asset: &AssetType) -> anyhow::Result<()> {
+        if asset.issuer == self.keys.party() {
+            eprintln!("{asset} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER");
+        }
         let status = match self.client.asset_status(asset, Consistency::Linearizable).await {
             Err(problem) if problem.kind == proto::ProblemKind::Unsupported => return Ok(()),
             status => status?,

@@ -13,12 +13,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use client::write::Content;
 use client::{
     Claim, Consistency, Context, DecimalAmount, Outcome, Prepared, Problem, ProblemKind, SwapAcceptance, SwapFault,
     SwapOffer, SwapShare,
 };
 use ledger::policy::{Authorization, AuthorizationFault, KeySignatures};
-use ledger::{Leg, Rejection, SettlementReference, Terms};
+use ledger::{EventKind, Leg, Rejection, SettlementReference};
 use seams::saturating;
 use seams::shell;
 use serde_json::json;
@@ -43,9 +44,9 @@ const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
 /// The two legs of a swap, from the point of view of this wallet's party.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct SwapLegs {
-    outgoing: Leg,
-    incoming: Leg,
+pub(super) struct SwapLegs {
+    pub(super) outgoing: Leg,
+    pub(super) incoming: Leg,
 }
 
 impl WalletSession {
@@ -76,13 +77,7 @@ impl WalletSession {
             [swap_legs.outgoing, swap_legs.incoming].iter().all(|leg| leg.quantity.is_positive()),
             "both quantities must be above zero"
         );
-        if swap_legs.incoming.asset.issuer == party {
-            eprintln!(
-                "{} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER",
-                swap_legs.incoming.asset
-            );
-        }
-        self.prompt_if_asset_never_issued(&swap_legs.incoming.asset).await?;
+        self.check_asset_to_receive(&swap_legs.incoming.asset).await?;
         let validity = validity_ms(expires_in, &context)?;
         let existing_offer =
             would_overwrite(&output).then(|| SignedOffer::read(&output).ok().map(|signed| signed.offer));
@@ -95,10 +90,7 @@ impl WalletSession {
             Some(_) => {
                 bail!("{} already exists and is not an offer of this swap: choose another file", output.display())
             }
-            None => match &reference_option.reference {
-                Some(reference) => (Terms::referenced(legs, &party, reference.plain()), reference_option),
-                None => (Terms { legs, nonce: self.client.nonce() }, reference_option),
-            },
+            None => (self.new_terms(legs, &reference_option), reference_option),
         };
         if let Some(winner) = outcome::settling_transaction(&self.client, &terms).await? {
             let already_settled_error = anyhow::Error::new(Rejection::TermsSettled { terms: terms.id(), winner });
@@ -324,7 +316,7 @@ impl WalletSession {
     }
 
     /// Builds the legs of a swap from command-line arguments.
-    async fn parse_legs(
+    pub(super) async fn parse_legs(
         &self,
         counterparty: &str,
         paid: (&DecimalAmount, &str),
@@ -333,18 +325,8 @@ impl WalletSession {
         let (party, counterparty) = (self.keys.party(), self.address_book.party(counterparty)?);
         let (asset, other) = (self.resolve_asset(paid.1)?, self.resolve_asset(received.1)?);
         Ok(SwapLegs {
-            outgoing: Leg {
-                payer: party,
-                receiver: counterparty,
-                asset,
-                quantity: self.resolve_quantity(paid.0, &asset).await?,
-            },
-            incoming: Leg {
-                payer: counterparty,
-                receiver: party,
-                asset: other,
-                quantity: self.resolve_quantity(received.0, &other).await?,
-            },
+            outgoing: self.resolve_leg(party, counterparty, paid.0, asset).await?,
+            incoming: self.resolve_leg(counterparty, party, received.0, other).await?,
         })
     }
 
@@ -405,12 +387,17 @@ impl WalletSession {
         swap_legs: &SwapLegs,
         reference_option: ReferenceOption,
     ) -> anyhow::Result<SwapShare> {
-        let (reference, account) = (self.require_unused_reference(reference_option).await?, self.open_account().await?);
+        let content = Content::new(EventKind::Settled, &[swap_legs.outgoing, swap_legs.incoming]);
+        self.require_unused_reference(&reference_option, &content).await?;
+        let account = self.open_account_with_reference(&reference_option).await?;
         let Leg { payer, asset, quantity, .. } = swap_legs.outgoing;
-        let account = reference.iter().fold(account, |account, reference| account.with_reference(reference.clone()));
         let claims = account.claim_for_swap(asset, quantity).await;
         let claims = claims.map_err(|fault| explain_shortage(&account, &[asset], fault))?;
-        Ok(SwapShare::new(payer, claims.iter().flat_map(Claim::outputs), Vec::from_iter(reference)))
+        Ok(SwapShare::new(
+            payer,
+            claims.iter().flat_map(Claim::outputs),
+            Vec::from_iter(reference_option.for_new()?),
+        ))
     }
 
     async fn load_name_formatter(&self, swap_legs: &SwapLegs) -> anyhow::Result<NameFormatter> {

@@ -386,7 +386,8 @@ async fn a_wallet_treats_lookalike_names_and_references_as_equal() {
     let account = client::Account::open(&cluster.client(), key).await.unwrap();
     for (stored, shown) in [("INV-\u{202e}4", "INV-<U+202E>4"), ("INV-5\u{3164}", "INV-5<U+3164>")] {
         let account = account.with_reference(stored.parse().unwrap());
-        let issued = account.issue("USD".parse().unwrap(), account.party(), ledger::Quantity::new(1)).await;
+        let issued =
+            account.issue("USD".parse().unwrap(), bank.trim().parse().unwrap(), ledger::Quantity::new(1)).await;
         assert!(issued.unwrap().is_committed());
         assert!(wallets.run_failing("alice", &issue(stored)).await.contains("214"));
         assert!(wallets.run_ok("alice", &["find", stored]).await.contains(shown));

@@ -87,7 +87,7 @@ async fn a_file_based_swap_settles_once_and_both_parties_can_prove_it() {
         ("nobody", "outcome /accepted", true, "committed"),
         ("bob", &countersign, true, "earlier"),
         ("alice", &offer, false, "settled already"),
-        ("alice", "offer bob 1.00 USD 5 BOND@bob -o /other --reference A-1", false, "214"),
+        ("alice", "offer bob 1.00 USD 5 BOND@bob -o /other --reference A-1", false, "419"),
         ("bob", "history", true, "B-1"),
     ];
     assert_steps(&wallets, &steps).await;
@@ -168,8 +168,8 @@ async fn a_renewed_swap_keeps_both_references() {
         ("bob", &*format!("{COUNTERSIGN_COMMAND} --reference B-2"), false, "under another reference"),
         ("bob", COUNTERSIGN_COMMAND, true, "countersigned"),
         ("alice", "submit /accepted", true, "committed"),
-        ("alice", "transfer bob 1.00 USD --reference A-1", false, "214"),
-        ("bob", "transfer alice 1 BOND --reference B-1", false, "214"),
+        ("alice", "transfer bob 1.00 USD --reference A-1", false, "419"),
+        ("bob", "transfer alice 1 BOND --reference B-1", false, "419"),
     ];
     assert_steps(&wallets, &steps).await;
 }

@@ -119,7 +119,7 @@ async fn a_key_rotation_preserves_an_issuers_state_and_retires_its_old_key() {
         w alice.1 balance !> create one with `policy attach PARTY`
         cp -p alice.key moved.key && w moved policy attach --json => "warnings":["no key in the party file
         rm alice.party && w alice policy attach && w alice pass
-        w alice issue CASH 1 --reference FIRST !> 214
+        w alice issue CASH 1000 --reference FIRST !> 214
         w alice issue CASH 5 && w bob accept $(terms kept) && w alice transfer bob 3 CASH --reference P
         w alice rotate --withdraw --json => "withdrawn":true
         w alice terms $(terms dropped) => withdrawn

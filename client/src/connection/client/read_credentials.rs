@@ -268,8 +268,8 @@ impl Client {
             && !injected_bugs::is_injected(injected_bugs::InjectedBug::CounterpartiesMixed)
     }
 
-    /// Hides the payer's balance from counterparties. Whenever this client's `shards` strategies [separate
-    /// counterparties](Self::separates_counterparties), they pay from a position of exactly the amount due. Each
+    /// Hides the payer's balance from counterparties. Whenever this client [separates
+    /// counterparties](Self::separates_counterparties), its `shards` strategies and low-level accounts pay from a position of exactly the amount due. Each
     /// payment first waits for an extra transaction that creates this position.
     pub fn conceal_balances(&self) {
         self.inner.credentials.conceals_balances.store(true, Ordering::Relaxed);

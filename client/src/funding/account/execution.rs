@@ -1,141 +1,129 @@
-//! Executes an account's operation: reserves its inputs, then builds, signs and submits the transaction, and rebuilds
-//! the transaction when that is safe.
+//! Executes an account's write: reserves its inputs, submits it, and retries if another transaction spent an input.
 
 use std::time::Duration;
 
-use ledger::view::LiveOutput;
-use ledger::{AssetType, OutputId, Quantity, Terms};
+use ledger::{Body, OutputId, SettlementReference};
 use proto::{Problem, ProblemKind};
+use seams::compiled_once;
 use seams::traces::Parent;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Account, AccountFault, SubmitObserver, claimed_outputs};
+use super::{Account, AccountFault, SubmitObserver};
 use crate::connection::client::IdempotencyKeys;
-use crate::connection::rebuild::RebuildCounter;
 use crate::funding::wallet::Claim;
-use crate::transaction::build_fault::BuildFault;
-use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::outcome::{Outcome, SignedSubmission, spent_input};
-use crate::transaction::prepared::Prepared;
+use crate::write::{self, FirstStep, Write, WriteSteps, at_most_once, rebuild_if_outdated};
 
 /// The maximum time that an operation waits, after its outcome is known, for the wallet to reflect the transaction.
 const WALLET_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The inputs that an operation needs from the party's wallet. They are reserved again for each attempt.
-#[derive(Clone, Copy)]
-pub(super) enum RequiredInputs<'a> {
-    /// Any positions that cover the given quantity of each asset. The `usize` is the number of other inputs in the
-    /// transaction.
-    Funds(&'a [(AssetType, Quantity)], usize),
-    /// Specific outputs that the transaction must consume.
-    Outputs(&'a [LiveOutput]),
+/// The result of an attempt that did not commit and never will: a rejection, or a fault before submission.
+type Failure = Result<Outcome, AccountFault>;
+
+struct Execution<'a> {
+    account: &'a Account,
+    write: Write,
+    reference: Option<&'a SettlementReference>,
+    deadline: Instant,
+    allocation_replacements_left: u32,
+    /// The last attempt's transaction, or the first of its atomic group.
+    body: Option<Body>,
 }
 
-impl RequiredInputs<'_> {
-    pub(super) const NONE: Self = Self::Outputs(&[]);
+impl Execution<'_> {
+    /// Reserves inputs, then builds, signs and submits the write. Also returns the deadline, which restarts while the
+    /// wait for funds makes progress.
+    async fn send(&self) -> Result<(Outcome, (Body, Instant)), AccountFault> {
+        let Self { account, ref write, mut deadline, .. } = *self;
+        let inputs_max = account.client.cluster().await?.limits.inputs_max.saturating_sub(write.inputs().len());
+        let mut claims =
+            account.claim_funds(&write.required_funds(&account.party())?, inputs_max, &mut deadline).await?;
+        let mut transaction = account.client.begin().await?;
+        transaction.spend_all(claims.iter().flat_map(Claim::outputs));
+        if let Write::Withdraw(own) | Write::Expire(own) | Write::Merge(own) = write {
+            let ids: Vec<OutputId> = own.iter().map(|output| output.id).collect();
+            claims.push(account.wallet.claim(&ids).ok_or(AccountFault::Claimed)?);
+        }
+        let members = write.build(transaction, account.party(), self.reference)?;
+        let (signed, body) = write::sign(&account.client, &*account.signer, members).await?;
+        let submission = SignedSubmission::from_transactions(&signed);
+        if let Some(SubmitObserver(observe)) = &account.submit_observer {
+            observe(&submission.last_transaction_resolution_token());
+        }
+        Ok((account.submit(submission, claims).await, (body, deadline)))
+    }
 }
 
-/// A callback that builds a transaction or an atomic group from an empty transaction builder and the reserved inputs.
-type BuildFn<'a> = dyn FnMut(&mut TransactionBuilder, &[LiveOutput]) -> Result<Vec<Prepared>, BuildFault> + Send + 'a;
+impl WriteSteps for Execution<'_> {
+    type Output = Outcome;
+    type Error = Failure;
 
-impl Account {
-    /// Executes an operation like [`Self::execute_operation`], using the account's settlement reference as an
-    /// idempotency key.
-    pub(super) async fn execute_idempotent_operation(
-        &self,
-        needs: RequiredInputs<'_>,
-        terms: Option<&Terms>,
-        build: &mut BuildFn<'_>,
-    ) -> Result<Outcome, AccountFault> {
-        self.check_for_duplicate(self.execute_operation(needs, build).await, terms).await
+    async fn attempt(&mut self) -> Result<Outcome, Failure> {
+        let (outcome, (body, deadline)) =
+            rebuild_if_outdated(&self.account.client, || self.send()).await.map_err(Err)?;
+        (self.body, self.deadline) = (Some(body), deadline);
+        let spent_id = outcome.rejection().and_then(spent_input);
+        let named_inputs = self.write.inputs().iter().map(|output| output.id);
+        self.account
+            .wallet
+            .forget(&Vec::from_iter(named_inputs.filter(|id| outcome.is_committed() || Some(*id) == spent_id)));
+        if outcome.rejection().is_some() { Err(Ok(outcome)) } else { Ok(outcome) }
     }
 
-    /// Checks whether a failed operation had already been executed. If so, replaces the failure with the rejection
-    /// `NoteRepeated` (214) or `TermsSettled` (213).
-    pub(super) async fn check_for_duplicate(
-        &self,
-        result: Result<Outcome, AccountFault>,
-        terms: Option<&Terms>,
-    ) -> Result<Outcome, AccountFault> {
-        let keys = match &result {
-            Ok(Outcome::Rejected { rejection, .. }) => {
-                IdempotencyKeys::for_rejection(rejection, self.party_and_reference())
-            }
-            Err(
+    /// Reports any earlier use of the reference or terms as `NoteRepeated` (214) or `TermsSettled` (213).
+    async fn find_original(&self, failure: Option<&Failure>) -> Result<Option<Outcome>, Failure> {
+        let reference = self.reference.map(|reference| (self.account.party(), reference.clone()));
+        let terms = if let Write::Request(request) = &self.write { Some(request.terms()) } else { None };
+        let keys = match failure {
+            Some(Ok(Outcome::Rejected { rejection, .. })) => IdempotencyKeys::for_rejection(rejection, reference),
+            Some(Err(
                 AccountFault::Shortage(_)
                 | AccountFault::Unfunded { .. }
                 | AccountFault::Problem(Problem { kind: ProblemKind::StaleRead, .. }),
-            ) => IdempotencyKeys::new(self.party_and_reference(), terms),
-            Ok(_) | Err(_) => return result,
+            )) => IdempotencyKeys::new(reference, terms),
+            Some(_) | None => return Ok(None),
         };
-        let repeat = self.client.find_duplicate_rejection(&keys).await?;
-        repeat.map_or(result, |rejection| Ok(Outcome::Rejected { rejection, record: None }))
+        let repeat = self.account.client.find_duplicate_rejection(&keys).await.map_err(|fault| Err(fault.into()))?;
+        Ok(repeat.map(|rejection| Outcome::Rejected { rejection, record: None }))
     }
 
-    /// Reserves inputs, then builds, signs and submits a transaction. Retries if another transaction spent an input
-    /// first, or if the transaction's expiry or head was outdated. At the client's deadline, returns the last
-    /// rejection.
-    pub(super) async fn execute_operation(
-        &self,
-        needs: RequiredInputs<'_>,
-        build: &mut BuildFn<'_>,
-    ) -> Result<Outcome, AccountFault> {
-        let mut deadline = self.client.new_call_deadline();
-        let (mut rounds, mut rebuilds) = (0_u32, RebuildCounter::default());
-        loop {
-            let claims = self.claim_inputs(needs, &mut deadline).await?;
-            let inputs = claimed_outputs(&claims);
-            let members = build(&mut self.client.begin().await?, &inputs)?;
-            let submission = self.sign(members).await?;
-            if let Some(SubmitObserver(observe)) = &self.submit_observer {
-                observe(&submission.last_transaction_resolution_token());
+    async fn prepare_retry(&mut self, failure: Failure, retries: u32) -> Result<(), Failure> {
+        let Ok(Outcome::Rejected { rejection, .. }) = &failure else { return Err(failure) };
+        let client = &self.account.client;
+        if spent_input(rejection).is_some_and(|id| self.write.inputs().iter().all(|named| named.id != id)) {
+            // Another transaction spent the funds first. The jitter keeps competing accounts from retrying together.
+            let pause = client.jittered_backoff(retries);
+            if Instant::now() + pause < self.deadline {
+                sleep(pause).await;
+                return Ok(());
             }
-            let outcome = self.submit(submission, claims).await;
-            let spent_input_id = outcome.rejection().and_then(spent_input);
-            let lost_race = matches!(needs, RequiredInputs::Funds(..))
-                && inputs.iter().any(|input| Some(input.id) == spent_input_id);
-            let was_outdated = rebuilds.should_rebuild(&self.client, &outcome);
-            // Pause with jitter if another transaction spent an input first, so that competing accounts do not all
-            // retry at the same time.
-            let pause = if lost_race { self.client.jittered_backoff(rounds) } else { Duration::ZERO };
-            if !(lost_race || was_outdated) || Instant::now() + pause >= deadline {
-                return Ok(outcome);
-            }
-            sleep(pause).await;
-            rounds = rounds.saturating_add(1);
+        } else if let Write::Request(request) = &mut self.write
+            && request.replace_spent_allocations(client, rejection, &mut self.allocation_replacements_left).await
+        {
+            return Ok(());
         }
+        Err(failure)
     }
+}
 
-    async fn claim_inputs(
-        &self,
-        needs: RequiredInputs<'_>,
-        deadline: &mut Instant,
-    ) -> Result<Vec<Claim>, AccountFault> {
-        match needs {
-            RequiredInputs::Funds(funds, other_inputs) => {
-                let inputs_max = self.client.cluster().await?.limits.inputs_max.saturating_sub(other_inputs);
-                self.claim_funds(funds, inputs_max, deadline).await
-            }
-            RequiredInputs::Outputs(outputs) => {
-                let ids: Vec<OutputId> = outputs.iter().map(|output| output.id).collect();
-                Ok(vec![self.wallet.claim(&ids).ok_or(AccountFault::Claimed)?])
-            }
-        }
-    }
-
-    pub(super) async fn sign(&self, members: Vec<Prepared>) -> Result<SignedSubmission, AccountFault> {
-        let mut signed = Vec::new();
-        for mut member in members {
-            if member.required_signers().contains(&self.party()) {
-                member = self.client.sign_with(&*self.signer, member).await?;
-            }
-            member.check_size()?;
-            signed.push(member);
-        }
-        // Check for missing signatures only after the signer has seen every transaction. A signer that records
-        // transactions for offline signing needs the whole atomic group.
-        let signed = signed.into_iter().map(Prepared::finish).collect::<Result<Vec<_>, _>>()?;
-        Ok(SignedSubmission::from_transactions(&signed))
+impl Account {
+    /// Executes any write. Also returns the last transaction that was built for it.
+    #[compiled_once]
+    pub(super) async fn execute_with_body(&self, mut write: Write) -> Result<(Outcome, Option<Body>), AccountFault> {
+        let mut execution = Execution {
+            account: self,
+            allocation_replacements_left: if let Write::Request(request) = &mut write {
+                request.select_allocations(&self.party(), &self.client)
+            } else {
+                0
+            },
+            reference: self.reference.as_ref().filter(|_| write.content().is_some()),
+            write,
+            deadline: self.client.new_call_deadline(),
+            body: None,
+        };
+        let outcome = at_most_once(&mut execution, FirstStep::Attempt).await.or_else(|failure| failure)?;
+        Ok((outcome, execution.body))
     }
 
     /// Submits in a separate task, so that the inputs stay reserved until the outcome is known, even if the caller

@@ -16,11 +16,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Account, AccountFault};
 use crate::connection::holdings::{MergePlan, quantity_of, skip_overflowing};
-use crate::connection::rebuild::RebuildCounter;
 use crate::funding::wallet::Claim;
 use crate::transaction::build_fault::BuildFault;
+use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::faults::Shortage;
-use crate::transaction::outcome::Outcome;
+use crate::transaction::outcome::{Outcome, SignedSubmission};
+use crate::write;
 
 /// How often an operation that is waiting for funds checks for positions that were received, or released by another
 /// user of the wallet.
@@ -66,7 +67,14 @@ impl Account {
         loop {
             let claims_released = self.funds_wait_queues.claims_released.notified();
             let FundingShortfall { asset, required, shortage } = match self.try_claim_funds(funds, inputs_max) {
-                Ok(claims) => {
+                Ok(mut claims) => {
+                    let leaves_change = |(claim, (_, required)): (&Claim, &(_, Quantity))| !matches!(claim.outputs(), [only] if quantity_of(only) == *required);
+                    if self.client.conceals_balances()
+                        && let Some(index) = claims.iter().zip(funds).position(leaves_change)
+                    {
+                        self.split_off(claims.swap_remove(index), funds[index], *deadline).await?;
+                        continue;
+                    }
                     queue_guard.iter_mut().for_each(|queue_guard| **queue_guard = self.client.new_call_deadline());
                     return Ok(claims);
                 }
@@ -110,7 +118,9 @@ impl Account {
         };
         let mut claims = Vec::new();
         for &(asset, required) in funds {
-            let claim = self.wallet.select(&self.party(), &asset, required);
+            let claim = self
+                .claim_exact_position(&asset, required)
+                .map_or_else(|| self.wallet.select(&self.party(), &asset, required), Ok);
             let claim = claim.map_err(|shortage| FundingShortfall { asset, required, shortage })?;
             claims.push(claim);
         }
@@ -121,6 +131,30 @@ impl Account {
             }
             Some(_) | None => Ok(claims),
         }
+    }
+
+    /// Claims a position of exactly the required quantity, if the client conceals balances.
+    fn claim_exact_position(&self, asset: &AssetType, required: Quantity) -> Option<Claim> {
+        let positions = self.client.conceals_balances().then(|| self.wallet.positions(&self.party(), asset))?;
+        positions.iter().filter(|it| quantity_of(it) == required).find_map(|it| self.wallet.claim(&[it.id]))
+    }
+
+    /// Tries to create a position of exactly the required quantity, in a transaction that only this party can read.
+    async fn split_off(
+        &self,
+        claim: Claim,
+        (asset, required): (AssetType, Quantity),
+        deadline: Instant,
+    ) -> Result<(), AccountFault> {
+        if Instant::now() >= deadline {
+            return Err(Shortage::Fragmented { wanted: required, inputs_max: 1 }.into());
+        }
+        let mut transaction = self.client.begin().await?;
+        transaction.spend_all(claim.outputs()).transfer(self.party(), self.party(), asset, required);
+        if !self.rearrange_positions(&transaction, claim).await? {
+            sleep(self.client.jittered_backoff(1)).await;
+        }
+        Ok(())
     }
 
     /// Whether the party's positions cover a quantity, including the positions that are in use.
@@ -141,13 +175,20 @@ impl Account {
             return Ok(false);
         };
         merge.add_to(&mut transaction);
-        match self.submit(self.sign(vec![transaction.prepare()?]).await?, vec![claim]).await {
-            Outcome::Committed { .. } => Ok(true),
-            // Let the caller retry a merge whose expiry or head was outdated. The caller's deadline limits the number
-            // of attempts.
-            outcome if RebuildCounter::default().should_rebuild(&self.client, &outcome) => Ok(false),
-            Outcome::Refused { problem } => Err(problem.into()),
-            Outcome::Rejected { .. } | Outcome::Unknown { .. } => Ok(false),
+        self.rearrange_positions(&transaction, claim).await
+    }
+
+    /// Submits a merge or a split. Returns whether it committed.
+    async fn rearrange_positions(&self, transaction: &TransactionBuilder, claim: Claim) -> Result<bool, AccountFault> {
+        let (signed, _) = write::sign(&self.client, &*self.signer, vec![transaction.prepare()?]).await?;
+        let outcome = self.submit(SignedSubmission::from_transactions(&signed), vec![claim]).await;
+        match outcome {
+            // Let the caller retry a transaction that was only outdated. The caller's deadline limits the number of attempts.
+            Outcome::Refused { problem } if !outcome.is_valid_for_too_long() => Err(problem.into()),
+            Outcome::Committed { .. }
+            | Outcome::Refused { .. }
+            | Outcome::Rejected { .. }
+            | Outcome::Unknown { .. } => Ok(outcome.is_committed()),
         }
     }
 

@@ -14,13 +14,14 @@ use super::outbox::{Outbox, OutboxFault, PendingResultDelivery};
 use super::request::{PendingRequest, Unsettled};
 use super::scope::StrategyOwner;
 use crate::connection::client::Client;
-use crate::connection::rebuild::RebuildCounter;
 use crate::connection::signer::Signer;
 use crate::connection::submitter::Submitter;
-use crate::funding::legs::allocations_fitting_one_refund;
+use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::outcome::{Outcome, Unresolved, spent_input};
 use crate::transaction::outputs::filtered_outputs_of;
 use crate::transaction::prepared::{Prepared, SignedTransaction};
+use crate::write::legs::allocations_fitting_one_refund;
+use crate::write::{rebuild_if_outdated, resolve_while};
 
 /// The maximum number of attempts to resolve an unknown outcome, each lasting until the client's deadline. Together
 /// they outlast a transaction's validity, after which the outcome is definite.
@@ -94,12 +95,7 @@ impl TransactionSender {
 
     /// Adds the party's signature, if the transaction needs it.
     pub(super) async fn sign(&self, prepared: Prepared) -> Result<Prepared, Unsettled> {
-        if !prepared.required_signers().contains(&self.party()) {
-            return Ok(prepared);
-        }
-        let signed = self.client.sign_with(&*self.owner.signer, prepared).await.map_err(Unsettled::Refused)?;
-        signed.check_size()?;
-        Ok(signed)
+        Ok(self.client.sign_if_required(&*self.owner.signer, prepared).await?)
     }
 
     /// Reads the party's unspent outputs of the assets that this strategy manages. The result is not a consistent
@@ -181,16 +177,16 @@ impl TransactionSender {
     /// Builds and submits the transaction, and waits for its outcome. Rebuilds the transaction if its expiry time, or
     /// the ledger head that it includes, is outdated.
     pub(super) async fn execute(self: Arc<Self>, mut draft: TransactionDraft) -> (TransactionDraft, AttemptResult) {
-        let mut rebuilds = RebuildCounter::default();
         loop {
-            let (signed, body) = match self.build_and_sign(&draft).await {
-                Ok(built) => built,
+            let send = || async {
+                let (signed, body) = self.build_and_sign(&draft).await?;
+                let (outcome, delivery) = self.send(signed, draft.requests.len()).await;
+                Ok((outcome, (body, delivery)))
+            };
+            let (outcome, (body, delivery)) = match rebuild_if_outdated(&self.client, send).await {
+                Ok(sent) => sent,
                 Err(fault) => return (draft, AttemptResult::Failed(fault)),
             };
-            let (outcome, delivery) = self.send(signed, draft.requests.len()).await;
-            if rebuilds.should_rebuild(&self.client, &outcome) {
-                continue;
-            }
             draft.pending_result_delivery = delivery;
             if let Outcome::Committed { record, .. } = &outcome {
                 draft.committed_at = Some(record.log_time);
@@ -211,19 +207,14 @@ impl TransactionSender {
         let mut transaction = self.client.begin().await.map_err(Unsettled::Refused)?;
         let not_after = draft.requests.iter().filter_map(|item| item.not_after).min();
         transaction.renew(transaction.context().with_expiry_limit(not_after));
-        transaction.spend_all(&draft.claimed_positions);
-        for grant in &draft.grants {
-            transaction.under_grant(grant);
-        }
+        draft.add_funds_to(&mut transaction);
         for item in &draft.requests {
             item.request.add_to(&item.legs_to_fund, &mut transaction);
             for reference in item.references() {
                 transaction.reference(party, reference.clone());
             }
         }
-        for (asset, quantity) in &draft.split_outputs {
-            transaction.transfer(party, party, *asset, *quantity);
-        }
+        draft.add_splits_to(&mut transaction, party);
         for allocation in &draft.expired_allocations {
             transaction.expire(allocation);
         }
@@ -267,12 +258,8 @@ impl TransactionSender {
         }
         let mut outcome = self.submitter.submit(transaction.clone()).await;
         outcome = self.client.reauthorize(&transaction, signers, outcome).await;
-        for _ in 0..RESOLVE_ATTEMPTS_MAX {
-            let (Outcome::Unknown { token, .. }, false) = (&outcome, outcome.is_unauthorised()) else { break };
-            let token = token.clone();
-            sleep(RESOLVE_PAUSE).await;
-            outcome = self.client.resolve_and_reauthorize(&token, signers).await;
-        }
+        let mut pauses = (0..RESOLVE_ATTEMPTS_MAX).map(|_| RESOLVE_PAUSE);
+        outcome = resolve_while(&self.client, signers, outcome, || pauses.next()).await;
         let mut delivery = None;
         if let Some((outbox, stored)) = stored {
             match &outcome {
@@ -352,6 +339,16 @@ fn outcome_after_outbox_failure(transaction: &SignedTransaction, fault: &OutboxF
 }
 
 impl TransactionDraft {
+    pub(super) fn add_funds_to(&self, transaction: &mut TransactionBuilder) {
+        self.grants.iter().fold(transaction.spend_all(&self.claimed_positions), TransactionBuilder::under_grant);
+    }
+
+    pub(super) fn add_splits_to(&self, transaction: &mut TransactionBuilder, party: Party) {
+        for (asset, quantity) in &self.split_outputs {
+            transaction.transfer(party, party, *asset, *quantity);
+        }
+    }
+
     /// Determines whether a rejection was caused by an input position, by a single request, or by neither. Relies on
     /// the order in which `build_and_sign` adds the inputs.
     fn attribute_rejection(&self, rejection: Rejection) -> AttemptResult {

@@ -17,15 +17,16 @@ use super::attempt::{AttemptResult, TransactionDraft, TransactionSender};
 use super::funds::{Funds, Stock, saturating_sum};
 use super::metrics::Metrics;
 use super::outbox::PendingResultDelivery;
-use super::request::{Kept, Request, Settled, Settlement, Unsettled};
+use super::request::{Request, Settled, Settlement, Unsettled};
+use super::swapper::outcome_to_result;
 use super::{Strategy, StrategyOptions, Swapper};
 use crate::connection::holdings::{quantity_of, skip_overflowing};
-use crate::connection::rebuild::RebuildCounter;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::faults::Shortage;
 use crate::transaction::key::Key;
 use crate::transaction::outcome::Outcome;
 use crate::transaction::prepared::{Prepared, SignatureFault};
+use crate::write::rebuild_if_outdated;
 
 /// Obtains the signatures of a command's other payers.
 pub trait CoSigner: Send + Sync + Debug + 'static {
@@ -149,29 +150,20 @@ impl CommandWorker {
         if !allocations.is_empty() {
             return Err(Unsettled::Unsupported("settle with allocations: commands draw on positions"));
         }
-        let (mut retries, mut rebuilds) = (0, RebuildCounter::default());
-        loop {
-            let command = match payment {
-                Some(Leg { payer, receiver, asset, quantity }) => {
-                    Command::Transfer { asset, from: payer, to: receiver, quantity }
-                }
-                None => Command::Settle { terms: terms.clone() },
-            };
-            let (outcome, delivery) = self.send(command, reference.clone()).await?;
-            if rebuilds.should_rebuild(&self.sender.client, &outcome) {
-                continue;
+        let command = match payment {
+            Some(Leg { payer, receiver, asset, quantity }) => {
+                Command::Transfer { asset, from: payer, to: receiver, quantity }
             }
-            let rejection = match outcome {
-                Outcome::Committed { record, batch } => {
-                    let transaction = record.transaction;
-                    let settled = Settled { transaction, batch, proposal: None, retries, kept: Kept::default() };
-                    return Ok((settled, delivery));
-                }
-                Outcome::Rejected { rejection, .. } => rejection,
-                Outcome::Refused { problem } => return Err(Unsettled::Refused(problem)),
-                Outcome::Unknown { token, problem } => {
-                    return Err(Unsettled::Unknown { token: Box::new(token), problem });
-                }
+            None => Command::Settle { terms: terms.clone() },
+        };
+        let mut retries = 0;
+        loop {
+            let send = || self.send(command.clone(), reference.clone());
+            let (outcome, delivery) = rebuild_if_outdated(&self.sender.client, send).await?;
+            let rejection = match outcome_to_result(outcome) {
+                Ok(settled) => return Ok((Settled { retries, ..settled }, delivery)),
+                Err(Unsettled::Rejected(rejection)) => rejection,
+                Err(fault) => return Err(fault),
             };
             if retries >= self.retries_max || !self.prepare_funds_for_retry(terms, &rejection).await? {
                 return Err(Unsettled::Rejected(rejection));

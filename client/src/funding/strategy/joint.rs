@@ -34,7 +34,6 @@ use crate::transaction::build_fault::BuildFault;
 use crate::transaction::prepared::SignatureFault;
 use crate::transaction::swap::check_terms;
 
-pub(super) use batch::party_at_fault;
 use batch::{BatchResult, SwapBatch};
 
 /// Settles swaps among parties whose strategies run in this process. Use one instance for each set of strategies,

@@ -10,22 +10,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ledger::{AssetType, Body, Contract, Party, Quantity, Rejection};
+use ledger::{AssetType, Contract, Party, Quantity, Rejection};
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
 use tokio::time::{Instant, sleep};
 
 use super::attempt::may_succeed_later;
-use super::joint::{JointFault, party_at_fault};
+use super::joint::JointFault;
+use super::joint_transaction::{JointTransaction, SendResult, unattributed};
 use super::outbox::PendingResultDelivery;
 use super::request::{Settled, Settlement, Unsettled};
 use super::reservation::{FundsReservation, RequiredFunds};
 use super::swapper::{Swapper, outcome_to_result};
-use crate::connection::rebuild::RebuildCounter;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::netted::{NettedTrade, check_netting, netting_placeholder_grant};
 use crate::transaction::outcome::spent_input;
-use crate::transaction::prepared::SignedTransaction;
 use crate::transaction::swap::check_terms;
 
 /// The factor by which the input limit is reduced for a netting transaction, to leave room for its trades within the
@@ -139,11 +138,10 @@ impl NettedSettlement {
     /// Settles the netted trades. Retries if another transaction spent an input first, if the transaction expired, or
     /// if its expiry time or observed head was outdated.
     async fn settle(&self) -> Result<(Settled, Option<PendingResultDelivery>), JointFault> {
-        let (mut retries, mut rebuilds) = (0, RebuildCounter::default());
+        let mut retries = 0;
         loop {
-            let fault = match self.try_settle(&mut rebuilds).await {
-                Ok(None) => continue,
-                Ok(Some((settled, delivery))) => {
+            let fault = match self.try_settle().await {
+                Ok((settled, delivery)) => {
                     self.submitting_swapper.sender.metrics.lock().committed += 1;
                     return Ok((Settled { retries, ..settled }, delivery));
                 }
@@ -159,96 +157,65 @@ impl NettedSettlement {
         }
     }
 
-    /// Makes one attempt to settle the trades, and waits until every party's funds reservation has been closed. Returns
-    /// `None` if the transaction must be rebuilt.
-    async fn try_settle(
-        &self,
-        rebuilds: &mut RebuildCounter,
-    ) -> Result<Option<(Settled, Option<PendingResultDelivery>)>, JointFault> {
-        let mut reservations = Vec::with_capacity(self.participants.len());
-        let built = match self.reserve_funds(&mut reservations).await {
-            Ok(()) => self.build_and_sign(&reservations).await,
-            Err(fault) => Err(fault),
-        };
-        let (signed, body) = match built {
-            Ok(built) => built,
-            Err(fault) => {
-                for reservation in reservations {
-                    reservation.release().await;
+    /// Makes one attempt to settle the trades, and waits until every party's funds reservation has been closed.
+    async fn try_settle(&self) -> Result<(Settled, Option<PendingResultDelivery>), JointFault> {
+        let sender = &self.submitting_swapper.sender;
+        let marker = netting_placeholder_grant(self.trades[0].terms.legs[0].payer);
+        let mut holdings = Vec::new();
+        if self.nets_to_zero {
+            holdings =
+                sender.client.all_holdings(&marker.owner).await.map_err(Unsettled::Refused).map_err(unattributed)?;
+        }
+        let transaction = JointTransaction {
+            submitter: &self.submitting_swapper,
+            swappers: &Vec::from_iter(self.participants.iter().map(|(swapper, _)| swapper.clone())),
+            add_trades: &|transaction| {
+                self.trades
+                    .iter()
+                    .for_each(|trade| transaction.settle_with_references(&trade.terms, &trade.references));
+                if let Some(earlier) = holdings.iter().find(|output| output.contract == Contract::Grant(marker)) {
+                    transaction.revoke(earlier);
+                } else if self.nets_to_zero {
+                    transaction.grant(marker.asset, marker.owner);
                 }
-                return Err(fault);
-            }
+            },
+            check: &|body, party| {
+                check_netting(body, party, &self.trades)
+                    .map_err(|fault| Unsettled::Refused(Problem::new(ProblemKind::Forbidden, fault.to_string())))
+            },
         };
-        let signers: Vec<_> =
-            self.participants.iter().map(|(swapper, _)| Arc::clone(&swapper.sender.owner.signer)).collect();
-        let (mut outcome, mut delivery) = self.submitting_swapper.sender.send_with_signers(&signers, signed, 1).await;
-        if let Some(token) = outcome.resolution_token_if_unauthorised().cloned() {
-            for (reservation, (swapper, _)) in std::mem::take(&mut reservations).into_iter().zip(&self.participants) {
-                swapper.abandon_reservation(reservation).await;
+        match transaction.send(self.reserve_funds().await?, 1).await? {
+            SendResult::Committed(settled, delivery) => Ok((settled, delivery)),
+            SendResult::InvalidatedByPolicyChange(token) => {
+                let (outcome, delivery) = sender.await_counterparty_submission(&token, 1).await;
+                Ok((outcome_to_result(outcome).map_err(unattributed)?, delivery))
             }
-            (outcome, delivery) = self.submitting_swapper.sender.await_counterparty_submission(&token, 1).await;
         }
-        let party = outcome.rejection().and_then(|rejection| party_at_fault(rejection, &reservations));
-        for (reservation, (swapper, _)) in reservations.into_iter().zip(&self.participants) {
-            reservation.finish_with_outcome(&swapper.sender, &body, outcome.clone()).await;
-        }
-        if rebuilds.should_rebuild(&self.submitting_swapper.sender.client, &outcome) {
-            return Ok(None);
-        }
-        outcome_to_result(outcome)
-            .map(|settled| Some((settled, delivery)))
-            .map_err(|reason| JointFault { party, reason })
     }
 
     /// Reserves funds from every strategy. A strategy that pays nothing gets an empty reservation, through which it
-    /// learns of the positions that its party receives.
-    async fn reserve_funds(&self, reservations: &mut Vec<FundsReservation>) -> Result<(), JointFault> {
+    /// learns of the positions that its party receives. Each strategy splits its change in its next payment, because
+    /// netting permits no other outputs.
+    async fn reserve_funds(&self) -> Result<Vec<FundsReservation>, JointFault> {
         let payer_count = self.participants.iter().filter(|(_, needs)| !needs.is_empty()).count();
         let (first, arrived_at) = (&self.trades[0].terms, Instant::now());
+        let mut reservations = Vec::<FundsReservation>::new();
         for (swapper, needs) in &self.participants {
-            let reservation =
-                swapper.reserve_funds(first, vec![needs.clone()], payer_count * INPUT_LIMIT_DIVISOR, arrived_at).await;
-            reservations.push(reservation.map_err(|reason| JointFault { party: Some(swapper.party()), reason })?);
-        }
-        Ok(())
-    }
-
-    /// Builds the netting transaction and collects every party's signature. The reservations' `split_outputs` are
-    /// ignored, so each strategy splits its change in its next payment instead.
-    async fn build_and_sign(&self, reservations: &[FundsReservation]) -> Result<(SignedTransaction, Body), JointFault> {
-        let (unattributed, client) =
-            (|reason| JointFault { party: None, reason }, &self.submitting_swapper.sender.client);
-        let mut transaction = client.begin().await.map_err(Unsettled::Refused).map_err(unattributed)?;
-        for trade in &self.trades {
-            transaction.settle(&trade.terms, &[]);
-            for (party, reference) in &trade.references {
-                transaction.reference(*party, reference.clone());
+            match swapper.reserve_funds(first, vec![needs.clone()], payer_count * INPUT_LIMIT_DIVISOR, arrived_at).await
+            {
+                Ok(mut reservation) => {
+                    reservation.funding_draft.split_outputs.clear();
+                    reservations.push(reservation);
+                }
+                Err(reason) => {
+                    for reservation in reservations {
+                        reservation.release().await;
+                    }
+                    return Err(JointFault { party: Some(swapper.party()), reason });
+                }
             }
         }
-        for FundsReservation { funding_draft: funds, .. } in reservations {
-            transaction.spend_all(&funds.claimed_positions);
-            for grant in &funds.grants {
-                transaction.under_grant(grant);
-            }
-        }
-        if self.nets_to_zero {
-            let marker = netting_placeholder_grant(self.trades[0].terms.legs[0].payer);
-            let holdings =
-                client.all_holdings(&marker.owner).await.map_err(Unsettled::Refused).map_err(unattributed)?;
-            match holdings.iter().find(|output| output.contract == Contract::Grant(marker)) {
-                Some(earlier) => transaction.revoke(earlier),
-                None => transaction.grant(marker.asset, marker.owner),
-            };
-        }
-        let mut prepared = transaction.into_prepared().map_err(|fault| unattributed(fault.into()))?;
-        for strategies in self.participants.chunk_by(|(one, _), (next, _)| one.party() == next.party()) {
-            let (swapper, _) = &strategies[0];
-            let party_fault = |reason| JointFault { party: Some(swapper.party()), reason };
-            let refusal = |fault| Unsettled::Refused(Problem::new(ProblemKind::Forbidden, format!("{fault}")));
-            check_netting(prepared.body(), &swapper.party(), &self.trades).map_err(refusal).map_err(party_fault)?;
-            prepared = swapper.sender.sign(prepared).await.map_err(party_fault)?;
-        }
-        prepared.into_signed().map_err(|fault| unattributed(fault.into()))
+        Ok(reservations)
     }
 
     /// Returns the index of the trade whose terms have already settled, or whose reference is used or invalid.

@@ -7,9 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use ledger::view::LiveOutput;
-use ledger::{
-    AssetType, Contract, Leg, LogTime, OutputId, Party, Quantity, Rejection, SettlementReference, Terms, TransactionId,
-};
+use ledger::{AssetType, LogTime, Party, Quantity, Rejection, SettlementReference, Terms, TransactionId};
 use proto::convert::Proposal;
 use proto::problem::Retry;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -18,27 +16,9 @@ use super::attempt::TransactionSender;
 use super::outbox::PendingResultDelivery;
 use super::reservation::{FundsReservation, ReservationRequest};
 use crate::connection::client::{Client, IdempotencyKeys};
-use crate::connection::rebuild::REBUILDS_MAX;
-use crate::funding::legs::{allocations_to_settle, replace_spent_allocations, required_funds, unfunded_legs};
-use crate::transaction::builder::TransactionBuilder;
 pub use crate::transaction::faults::Unsettled;
-
-/// A proposal, settlement or payment for a strategy to execute. The strategy decides which of the party's positions
-/// fund it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Request {
-    /// Proposes terms: locks the funds of this party's legs until `expires_at`.
-    Propose {
-        /// The terms to offer to the counterparties.
-        terms: Terms,
-        /// The log time from which the locked funds can be refunded.
-        expires_at: LogTime,
-    },
-    /// Accepts terms and settles them. The proposal's allocations fund their legs, and this party funds the others.
-    /// Terms with a single leg are a plain payment ([`Self::pay`]). If a leg has several allocations, the one that
-    /// expires last is used.
-    Settle(Proposal),
-}
+use crate::write::legs::required_funds;
+pub use crate::write::request::Request;
 
 /// Two references that a party attaches to one request, such as a trade's reference and the party's own instruction
 /// reference. Events list `first` before `second`.
@@ -209,104 +189,6 @@ impl Future for Settlement {
     }
 }
 
-impl Request {
-    /// Creates a request for a one-way payment.
-    ///
-    /// **`number` does not identify the payment.** It appears in [`Self::terms`], but is not sent to the ledger, so two requests with
-    /// the same number pay twice. Use [`super::Strategy::pay_as`], which takes a reference.
-    #[must_use]
-    pub fn pay(from: Party, to: Party, asset: AssetType, quantity: Quantity, number: u64) -> Self {
-        let legs = vec![Leg { payer: from, receiver: to, asset, quantity }];
-        Self::Settle(Proposal { terms: Terms { legs, nonce: number }, allocations: Vec::new() })
-    }
-
-    /// Returns the request's only leg if the request is a one-way payment.
-    pub(super) fn payment(&self) -> Option<&Leg> {
-        match self {
-            Self::Settle(Proposal { terms, allocations }) if allocations.is_empty() => match terms.legs.as_slice() {
-                [payment] => Some(payment),
-                _ => None,
-            },
-            Self::Settle(_) | Self::Propose { .. } => None,
-        }
-    }
-
-    /// Returns the terms that the request proposes or settles.
-    #[must_use]
-    pub const fn terms(&self) -> &Terms {
-        match self {
-            Self::Propose { terms, .. } => terms,
-            Self::Settle(proposal) => &proposal.terms,
-        }
-    }
-
-    /// Returns the indices of the legs that `party` must fund, or an error if another party must fund a leg first.
-    pub(super) fn legs_to_fund(&self, party: &Party) -> Result<Vec<u16>, Unsettled> {
-        match self {
-            Self::Propose { terms, .. } => {
-                let open = unfunded_legs(terms, &[]).into_iter();
-                let own_legs: Vec<u16> = open.filter(|(_, payer)| payer == party).map(|(leg, _)| leg).collect();
-                if own_legs.is_empty() { Err(Unsettled::NothingToFund) } else { Ok(own_legs) }
-            }
-            Self::Settle(Proposal { terms, allocations }) => {
-                let open = unfunded_legs(terms, allocations);
-                match open.iter().find(|(_, payer)| payer != party) {
-                    Some((leg, payer)) => Err(Unsettled::Unfunded { leg: *leg, payer: *payer }),
-                    None => Ok(open.into_iter().map(|(leg, _)| leg).collect()),
-                }
-            }
-        }
-    }
-
-    /// The assets that `party` receives when the request is carried out.
-    pub(super) fn assets_received_by(&self, party: &Party) -> impl Iterator<Item = AssetType> {
-        let legs = match self {
-            Self::Propose { .. } => [].as_slice(),
-            Self::Settle(proposal) => &proposal.terms.legs,
-        };
-        legs.iter().filter(move |leg| leg.receiver == *party).map(|leg| leg.asset)
-    }
-
-    /// Adds the request to a transaction.
-    pub(super) fn add_to(&self, legs: &[u16], transaction: &mut TransactionBuilder) {
-        if let Some(Leg { payer, receiver, asset, quantity }) = self.payment() {
-            transaction.transfer(*payer, *receiver, *asset, *quantity);
-            return;
-        }
-        match self {
-            Self::Propose { terms, expires_at } => {
-                for leg in legs {
-                    transaction.propose(terms, *leg, *expires_at);
-                }
-            }
-            Self::Settle(proposal) => {
-                transaction.settle(&proposal.terms, &proposal.allocations);
-            }
-        }
-    }
-
-    /// Returns the rejection that the ledger would give if one of the request's allocations has expired by `log_time`,
-    /// or `None` if no allocation has expired.
-    pub(super) fn expiry_rejection(&self, log_time: LogTime) -> Option<Rejection> {
-        let Self::Settle(proposal) = self else { return None };
-        (0..).zip(&proposal.allocations).find_map(|(input, output)| match &output.contract {
-            Contract::Allocation(locked) if locked.expires_at <= log_time => {
-                Some(Rejection::AllocationExpired { input, expires_at: locked.expires_at })
-            }
-            Contract::Allocation(_) | Contract::Position(_) | Contract::Grant(_) => None,
-        })
-    }
-
-    /// The allocations that the request consumes.
-    pub(super) fn allocations(&self) -> impl Iterator<Item = OutputId> + '_ {
-        let allocations = match self {
-            Self::Propose { .. } => [].as_slice(),
-            Self::Settle(proposal) => &proposal.allocations,
-        };
-        allocations.iter().map(|output| output.id)
-    }
-}
-
 /// The kind of a request queue. A strategy can have one queue of each kind per asset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum QueueKind {
@@ -380,11 +262,8 @@ impl PendingRequest {
         permits: &Arc<Semaphore>,
     ) -> (Option<Self>, Settlement) {
         let (reply, settlement) = Settlement::channel();
-        let (client, party, offered) = (sender.client.clone(), sender.party(), request.allocations().count());
-        if let (Request::Settle(proposal), 1..) = (&mut request, offered) {
-            proposal.allocations = allocations_to_settle(&proposal.allocations, &party, client.now());
-        }
-        let replacements_left = if request.allocations().count() < offered { REBUILDS_MAX } else { 0 };
+        let (client, party) = (sender.client.clone(), sender.party());
+        let replacements_left = request.select_allocations(&party, &client);
         let admit = || -> Result<_, Unsettled> {
             let permit = Arc::clone(permits).try_acquire_owned().map_err(|_full| Unsettled::TooManyOpen)?;
             let legs = request.legs_to_fund(&party)?;
@@ -490,11 +369,7 @@ impl PendingRequest {
     /// Switches to spare allocations if the rejection shows that a selected allocation is spent or unknown. Returns
     /// whether it switched.
     pub(super) async fn replace_spent_allocations(&mut self, client: &Client, rejection: &Rejection) -> bool {
-        let (Request::Settle(proposal), 1..) = (&mut self.request, self.allocation_replacements_left) else {
-            return false;
-        };
-        self.allocation_replacements_left -= 1;
-        replace_spent_allocations(client, &proposal.terms, &mut proposal.allocations, rejection).await
+        self.request.replace_spent_allocations(client, rejection, &mut self.allocation_replacements_left).await
     }
 
     /// Completes the request with a failure or an unknown outcome. If an earlier execution of the same request caused

@@ -56,8 +56,7 @@ impl FundsReservation {
 
     /// Adds the reserved positions to `transaction` as inputs, and references the reserved grants.
     pub(crate) fn add_to(&self, transaction: &mut TransactionBuilder) {
-        transaction.spend_all(&self.funding_draft.claimed_positions);
-        self.funding_draft.grants.iter().for_each(|grant| _ = transaction.under_grant(grant));
+        self.funding_draft.add_funds_to(transaction);
     }
 
     /// Ends the reservation and applies the outcome of a two-transaction atomic group to the strategy's funds. In the

@@ -22,12 +22,12 @@ use super::attempt::TransactionSender;
 use super::outbox::PendingResultDelivery;
 use super::request::{Kept, PendingRequest, ResultSender, Settled, Settlement, Unsettled};
 use super::reservation::{FundsReservation, RequiredFunds, ReservationRequest, ReservationSizing};
-use crate::funding::legs::required_funds;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::context::Context;
 use crate::transaction::outcome::Outcome;
 use crate::transaction::prepared::{Prepared, SignedTransaction};
 use crate::transaction::swap::{SwapAcceptance, SwapFault, SwapOffer, SwapShare, check_terms, sole_counterparty};
+use crate::write::legs::required_funds;
 
 /// The default validity period of an offer. It is shorter than the default time that other requests wait for funds, so
 /// an unresponsive counterparty does not make those requests time out.
@@ -447,7 +447,7 @@ impl OpenSwapGuard {
 }
 
 /// Converts the outcome of a swap's transaction to the result for the caller.
-pub(super) fn outcome_to_result(outcome: Outcome) -> Result<Settled, Unsettled> {
+pub(crate) fn outcome_to_result(outcome: Outcome) -> Result<Settled, Unsettled> {
     match outcome {
         Outcome::Committed { record, batch } => Ok(Settled {
             transaction: record.transaction,

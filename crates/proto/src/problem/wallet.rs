@@ -132,7 +132,7 @@ pub(super) const WALLET_ERROR_CATALOGUE: &[CatalogueEntry] = &[
     },
     CatalogueEntry {
         meaning: "The party has already used this reference for a different settlement or transaction.",
-        advice: "Look the reference up (`GET /v1/settlements/REFERENCE`). A new settlement needs a new reference, even after a withdrawal.",
+        advice: "Look the reference up (`seriatim wallet find` or `GET /v1/settlements/REFERENCE`). A new settlement needs a new reference, even after a withdrawal.",
         ..failed_precondition_entry(codes::REFERENCE_ALREADY_USED, "ReferenceTaken")
     },
     CatalogueEntry {

@@ -157,6 +157,12 @@ impl From<BuildFault> for EngineError {
     }
 }
 
+impl From<client::AccountFault> for EngineError {
+    fn from(fault: client::AccountFault) -> Self {
+        Unsettled::from(fault).into()
+    }
+}
+
 impl From<SignatureFault> for EngineError {
     fn from(fault: SignatureFault) -> Self {
         Unsettled::Signature(fault).into()

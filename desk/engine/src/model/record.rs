@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use borsh::{BorshDeserialize, BorshSerialize};
+use client::write::{Content, have_same_legs};
 use client::{as_netted_payment, look_alike};
 use ledger::{
     Allocation, EventKind, Head, Leg, LogTime, Origin, Party, Sequence, SettlementEvent, SettlementReference, Terms,
@@ -187,7 +188,13 @@ impl SettlementRecord {
 
     /// Whether the settlement has exactly these legs, in any order.
     pub(crate) fn has_legs(&self, legs: &[Leg]) -> bool {
-        client::idempotency::have_same_legs(&self.legs, legs)
+        have_same_legs(&self.legs, legs)
+    }
+
+    /// Returns the content with which a write under one of this settlement's references is compared.
+    pub(crate) fn content(&self) -> Content {
+        let kind = if self.status() == SettlementStatus::Settled { self.event_kind } else { EventKind::Proposed };
+        Content { terms: self.terms_id, ..Content::new(kind, &self.legs) }
     }
 
     /// Whether `party` created the settlement's terms under this reference, in a proposal or a swap.

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use client::{Client, Consistency, Prepared, Signer, UndescribedUse};
+use client::{Client, Consistency, Outcome, Prepared, Signer, UndescribedUse, write};
 use ledger::transaction::SeenHead;
 use ledger::{AssetType, Body, Command, Intent, Leg, Party};
 use proto::Problem;
@@ -24,7 +24,7 @@ use crate::model::caller::Caller;
 use crate::model::instruction::{Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
 use crate::settle::direct::require_committed;
-use crate::settle::resolver::{DeskOperation, LedgerAction, ResolvedOperation, Resolver, record_matches_action};
+use crate::settle::resolver::{DeskOperation, LedgerAction, ResolvedOperation, Resolver};
 use crate::settle::swap::swap_signers;
 
 /// The result of resolving an instruction against the current asset descriptions.
@@ -174,19 +174,16 @@ impl DecimalsGuard {
     async fn mark_asset_used_on_ledger(&self, issuer: &Arc<dyn Signer>, asset: AssetType) -> Result<(), EngineError> {
         let lock = self.first_use_locks.acquire(*asset.issuer.as_bytes());
         let _guard = lock.lock().await;
-        let mut rebuilds = client::RebuildCounter::default();
-        while self.assets.is_undescribed_and_unused(&asset).await? {
+        let send = || async {
             let (mut granting, mut revoking) = (self.client.begin().await?, self.client.begin().await?);
             let grant_transaction = granting.grant(asset, asset.issuer).prepare()?;
             grant_transaction.outputs().iter().for_each(|grant| _ = revoking.revoke(grant));
-            let mut members = Vec::new();
-            for member in client::group(vec![grant_transaction, revoking.prepare()?], &granting.context().limits)? {
-                members.push(self.client.sign_with(&**issuer, member).await?.finish()?);
-            }
-            let outcomes = self.client.submit_group(&members).await;
-            if !outcomes.iter().any(|outcome| rebuilds.should_rebuild(&self.client, outcome)) {
-                return outcomes.into_iter().try_for_each(|outcome| require_committed(outcome).map(drop));
-            }
+            let group = client::group(vec![grant_transaction, revoking.prepare()?], &granting.context().limits)?;
+            let (members, _) = write::sign(&self.client, &**issuer, group).await?;
+            Ok::<_, EngineError>((Outcome::from_group(self.client.submit_group(&members).await), ()))
+        };
+        if self.assets.is_undescribed_and_unused(&asset).await? {
+            require_committed(write::rebuild_if_outdated(&self.client, send).await?.0)?;
         }
         Ok(())
     }
@@ -219,7 +216,7 @@ impl DecimalsGuard {
         // Treat the instruction as a repeat only if the settlement predates the asset's decimals. A later settlement
         // may have been written with a decimal point, while this instruction may mean whole units.
         let is_earlier = described_at.is_some_and(|log_position| record.journal_position >> 16 <= log_position.get());
-        if is_earlier && record_matches_action(&record, &party, &reference, &action) {
+        if is_earlier && action.repeats(&record, &party, &reference) {
             let operation = DeskOperation::ActionWithReference(reference, action);
             return Ok(ResolvedInstruction::AlreadySettled(ResolvedOperation { party, operation }, Box::new(record)));
         }

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use client::strategy::Outbox;
-use client::{Client, Consistency, Outcome, RebuildCounter, Signer, TransactionBuilder};
-use ledger::{AssetDescription, Body, Leg, OutcomeRecord, Rejection, SettlementEvent, SettlementReference};
+use client::write::{self, Write};
+use client::{Client, Consistency, Outcome, Signer};
+use ledger::{AssetDescription, Body, OutcomeRecord, Rejection, SettlementEvent, SettlementReference};
 
 use crate::base::error::{EngineError, outcome_unknown_error, report_storage_failure};
 use crate::history::assets::AssetCache;
@@ -44,27 +45,24 @@ impl DirectTransactionSender {
     pub(crate) async fn send(
         &self,
         signer: &Arc<dyn Signer>,
-        mut transaction: TransactionBuilder,
+        write: &Write,
+        reference: Option<&SettlementReference>,
     ) -> Result<Vec<(SettlementEvent, EventTime)>, EngineError> {
-        let mut rebuilds = RebuildCounter::default();
-        loop {
-            let (outcome, body) = self.send_once(signer, &transaction).await?;
-            if !rebuilds.should_rebuild(&self.client, &outcome) {
-                let (record, batch) = require_committed(outcome)?;
-                return Ok(settlement_events(&record, batch, &body));
-            }
-            RebuildCounter::refresh_expiry_and_head(&self.client, &mut transaction).await?;
-        }
+        let (outcome, body) =
+            write::rebuild_if_outdated(&self.client, || self.send_once(signer, write, reference)).await?;
+        let (record, batch) = require_committed(outcome)?;
+        Ok(settlement_events(&record, batch, &body))
     }
 
     async fn send_once(
         &self,
         signer: &Arc<dyn Signer>,
-        transaction: &TransactionBuilder,
+        write: &Write,
+        reference: Option<&SettlementReference>,
     ) -> Result<(Outcome, Body), EngineError> {
-        let prepared = self.client.sign_with(&**signer, transaction.prepare()?).await?;
-        let body = prepared.body().clone();
-        let signed = prepared.finish()?;
+        let members = write.build(self.client.begin().await?, signer.party(), reference)?;
+        let (signed, body) = write::sign(&self.client, &**signer, members).await?;
+        let [signed] = signed.try_into().expect("only a redemption is an atomic group");
         self.outbox.keep(&signed).await.map_err(|fault| report_storage_failure("outbox", fault))?;
         let outcome = self.client.submit(&signed).await;
         let outcome = self.client.reauthorize(&signed, std::slice::from_ref(signer), outcome).await;
@@ -84,17 +82,6 @@ impl DirectTransactionSender {
         Ok((outcome, body))
     }
 
-    pub(crate) async fn issue(
-        &self,
-        signer: &Arc<dyn Signer>,
-        leg: &Leg,
-        reference: &SettlementReference,
-    ) -> Result<(), EngineError> {
-        let mut transaction = self.client.begin().await?;
-        transaction.issue(leg.asset, leg.receiver, leg.quantity).reference(leg.payer, reference.clone());
-        self.send(signer, transaction).await.map(drop)
-    }
-
     /// Records an asset's description on the ledger, unless the identical description already exists.
     ///
     /// # Errors
@@ -103,9 +90,7 @@ impl DirectTransactionSender {
     pub async fn describe_asset(&self, description: &AssetDescription) -> Result<(), EngineError> {
         let asset = description.asset;
         if self.client.description(&asset, Consistency::Linearizable).await?.is_none() {
-            let (signer, mut transaction) = (self.names.signer(&asset.issuer)?, self.client.begin().await?);
-            transaction.describe(description.clone());
-            match self.send(&signer, transaction).await {
+            match self.send(&self.names.signer(&asset.issuer)?, &Write::Describe(description.clone()), None).await {
                 // Ignore this rejection, which means that another desk described the asset first. The code below checks
                 // that the two descriptions are identical.
                 Err(EngineError::Rejected(rejection)) if matches!(*rejection, Rejection::NoteRepeated { .. }) => {}

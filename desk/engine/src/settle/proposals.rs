@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{
-    Client, Consistency, Proposal, Signer, TransactionBuilder, allocations_fitting_one_refund, allocations_to_settle,
-};
+use client::strategy::Request;
+use client::write::Write;
+use client::{Client, Consistency, Proposal, Signer, allocations_fitting_one_refund, allocations_to_settle};
 use ledger::view::{LiveOutput, Place};
 use ledger::{Allocation, Contract, EventKind, LogTime, Origin, Party, Rejection, Sequence, Terms, TermsId};
 use proto::Problem;
@@ -23,7 +23,7 @@ use crate::history::view::SettlementPresenter;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 use crate::model::visibility::Visibility;
 use crate::settle::direct::DirectTransactionSender;
-use crate::settle::resolver::ProposalLocator;
+use crate::settle::resolver::{LedgerAction, ProposalLocator};
 
 /// How long an acceptance waits for its proposal, which may have been sent concurrently.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -115,6 +115,30 @@ impl ProposalService {
         Box::pin(self.find_by_terms(visibility, terms)).await
     }
 
+    /// Converts one party's action to a write. This starts a proposal's expiry, or fetches the proposal to accept.
+    pub(crate) async fn to_write(
+        &self,
+        visibility: &Visibility,
+        party: &Party,
+        action: &LedgerAction,
+    ) -> Result<Write, EngineError> {
+        Ok(match action {
+            LedgerAction::Pay(leg) => Write::pay(*leg),
+            LedgerAction::Issue(leg) => Write::Issue(*leg),
+            LedgerAction::Propose(terms, expires_in) => {
+                Write::Request(Request::Propose { terms: terms.clone(), expires_at: self.expiry_time(*expires_in) })
+            }
+            LedgerAction::Accept(terms) => {
+                Write::Request(Request::Settle(self.find_for_acceptance(visibility, party, terms).await?))
+            }
+            LedgerAction::Swap(_) => {
+                let reason = "a swap needs both keys at the desk: prepare `propose` for the party and `accept` for the \
+                    counterparty";
+                return Err(Problem::bad_request("action", reason).into());
+            }
+        })
+    }
+
     /// Looks up terms in the journal, falling back to the ledger's open proposals.
     async fn find_by_terms(&self, visibility: &Visibility, terms: &TermsId) -> Result<SettlementRecord, EngineError> {
         if let Some(record) = self.journal.find_by_terms(*terms).await?.filter(|record| visibility.can_see(record)) {
@@ -156,7 +180,7 @@ impl ProposalService {
         error: EngineError,
         intended: Option<ProposalLocator>,
     ) -> EngineError {
-        let Some(intended) = intended.filter(|_| matches!(error, EngineError::NotProposed(_))) else { return error };
+        let Some(intended) = intended else { return error };
         let Ok(record) = self.find_by_locator(visibility, &intended).await else { return error };
         if let Some(Err(ended)) = record.legs.first().map(|leg| check_proposal_open(&record, &leg.payer)) {
             return ended;
@@ -206,8 +230,7 @@ impl ProposalService {
         record: SettlementRecord,
     ) -> Result<SettlementRecord, EngineError> {
         let (party, terms) = (signer.party(), terms_of(&record).id());
-        let transaction = add_cancellation(self.client.begin().await?, &party, kind, &record)?;
-        match self.direct_sender.send(signer, transaction).await {
+        match self.direct_sender.send(signer, &cancellation(&party, kind, &record)?, None).await {
             Ok(events) => {
                 let journal_record = self.journal.find_by_terms(terms).await?;
                 let from_events = || {
@@ -233,25 +256,17 @@ impl ProposalService {
     }
 }
 
-/// Adds a proposal's rejection or withdrawal to a transaction, refunding as many allocations as fit in the transaction.
-pub(crate) fn add_cancellation(
-    mut transaction: TransactionBuilder,
-    party: &Party,
-    kind: EventKind,
-    record: &SettlementRecord,
-) -> Result<TransactionBuilder, EngineError> {
+/// Returns a proposal's rejection or withdrawal, which refunds as many allocations as fit in one transaction.
+pub(crate) fn cancellation(party: &Party, kind: EventKind, record: &SettlementRecord) -> Result<Write, EngineError> {
     check_proposal_open(record, party)?;
-    let allocations = allocations_to_refund(record, party, kind);
-    let allocations = allocations_fitting_one_refund(&allocations);
+    let allocations = allocations_fitting_one_refund(&allocations_to_refund(record, party, kind)).to_vec();
     if allocations.is_empty() {
-        return Err(no_locked_funds_problem().into());
-    }
-    if kind == EventKind::Rejected {
-        transaction.reject(&terms_of(record), allocations, *party);
+        Err(no_locked_funds_problem().into())
+    } else if kind == EventKind::Rejected {
+        Ok(Write::Reject(Proposal { terms: terms_of(record), allocations }))
     } else {
-        allocations.iter().for_each(|allocation| _ = transaction.withdraw(allocation));
+        Ok(Write::Withdraw(allocations))
     }
-    Ok(transaction)
 }
 
 pub(crate) fn no_locked_funds_problem() -> Problem {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::write::Content;
 use ledger::{EventKind, Leg, Party, SettlementReference, Terms, TermsId};
 use proto::Problem;
 
@@ -246,44 +247,48 @@ impl Resolver {
     }
 }
 
-/// Fails unless `record` shows that the party used `reference` for this same action, which makes the instruction a
-/// harmless repeat.
-pub(crate) fn check_record_matches_action(
-    record: &SettlementRecord,
-    party: &Party,
-    reference: &SettlementReference,
-    action: &LedgerAction,
-) -> Result<(), EngineError> {
-    if record_matches_action(record, party, reference, action) {
-        return Ok(());
-    }
-    let detail = format!(
-        "{reference:?} is already used for another instruction: see transaction {}",
-        record.transaction,
-        reference = reference.as_str()
-    );
-    Err(EngineError::ReferenceTaken(detail))
-}
-
-/// Returns whether `record` shows that the party used `reference` for this same action.
-pub(crate) fn record_matches_action(
-    record: &SettlementRecord,
-    party: &Party,
-    reference: &SettlementReference,
-    action: &LedgerAction,
-) -> bool {
-    let (kind, is_same) = match action {
-        LedgerAction::Pay(leg) => (EventKind::Paid, record.has_legs(&[*leg])),
-        LedgerAction::Issue(leg) => (EventKind::Issued, record.has_legs(&[*leg])),
-        LedgerAction::Swap(swap) => return swap.matches_settlement(record),
-        // Also treat a proposal as a harmless resubmission if its trade has already settled, for example as a swap or
-        // from a trade file.
-        LedgerAction::Propose(terms, _) if record.has_legs(&terms.legs) && record.event_kind == EventKind::Settled => {
-            return record.is_initiated_by(party, reference)
-                || record.event_kind_for_reference(party, reference) == Some(EventKind::Proposed);
+impl LedgerAction {
+    pub(crate) fn content(&self) -> Content {
+        match self {
+            Self::Pay(leg) => Content::new(EventKind::Paid, &[*leg]),
+            Self::Issue(leg) => Content::new(EventKind::Issued, &[*leg]),
+            Self::Propose(terms, _) => Content::new(EventKind::Proposed, &terms.legs),
+            Self::Accept(terms) => Content::of_acceptance(*terms),
+            Self::Swap(swap) => swap.content(),
         }
-        LedgerAction::Propose(terms, _) => (EventKind::Proposed, record.has_legs(&terms.legs)),
-        LedgerAction::Accept(terms) => (EventKind::Settled, record.terms_id == Some(*terms)),
-    };
-    is_same && record.event_kind_for_reference(party, reference) == Some(kind)
+    }
+
+    /// Returns whether this action repeats `record`, which has used the party's `reference`.
+    pub(crate) fn repeats(&self, record: &SettlementRecord, party: &Party, reference: &SettlementReference) -> bool {
+        let mut content = self.content();
+        match self {
+            Self::Swap(swap) => return swap.matches_settlement(record),
+            // A party that only accepted a trade has not made this proposal, although the legs are the same.
+            Self::Propose(terms, _)
+                if !record.is_initiated_by(party, reference)
+                    && record.event_kind_for_reference(party, reference) != Some(EventKind::Proposed) =>
+            {
+                content.terms = Some(terms.id());
+            }
+            Self::Pay(_) | Self::Issue(_) | Self::Propose(..) | Self::Accept(_) => {}
+        }
+        content.repeats(&record.content())
+    }
+
+    /// Fails unless this action [repeats](Self::repeats) `record`.
+    pub(crate) fn check_repeats(
+        &self,
+        record: &SettlementRecord,
+        party: &Party,
+        reference: &SettlementReference,
+    ) -> Result<(), EngineError> {
+        if self.repeats(record, party, reference) {
+            return Ok(());
+        }
+        Err(EngineError::ReferenceTaken(format!(
+            "{:?} is already used for another instruction: see transaction {}",
+            reference.as_str(),
+            record.transaction
+        )))
+    }
 }

@@ -5,44 +5,37 @@
 //!                  └─yes─► the same instruction? ─► the record, or a refusal
 //! ```
 
-mod swaps;
+mod committer;
 mod queued;
 mod netting;
 
-use std::mem::ManuallyDrop;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::strategy::{Kept, ReferencePair, Request};
-use client::{Client, Signer};
+use client::Client;
 use injected_bugs::{InjectedBug, is_injected};
-use ledger::{AssetType, NoteId, Party, SettlementReference, Terms, TermsId};
+use ledger::{AssetType, Party, TermsId};
 use proto::Problem;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use super::resolver::check_record_matches_action;
 use super::stop_enforcer::ImmediateInstructionReference;
 use crate::base::error::{EngineError, outcome_unknown_error};
-use crate::base::keyed::RefCountedMap;
 use crate::base::recent_activity::RecentActivity;
-use crate::history::follower::LedgerFollower;
-use crate::history::journal::Journal;
-use crate::history::lookup::SettlementLookup;
 use crate::history::names::NameRegistry;
 use crate::history::view::{SettlementPresenter, SettlementView};
 use crate::model::caller::Caller;
 use crate::model::instruction::{Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
 use crate::settle::decimals::{DecimalsGuard, ResolvedInstruction};
-use crate::settle::direct::DirectTransactionSender;
 use crate::settle::ordering::{InstructionSequencer, OrderingKey, OrderingKeyUse, OrderingTicket};
 use crate::settle::proposals::ProposalService;
 use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, ResolvedOperation, Resolver};
 use crate::settle::stop_enforcer::SettlementStopEnforcer;
-use crate::settle::strategies::ContentionStrategies;
 
+use committer::Commit;
+pub(crate) use committer::Committer;
 pub(crate) use netting::NettingFailure;
 
 /// How long a caller waits for an instruction's result. This exceeds the time that a contention strategy waits for
@@ -289,32 +282,23 @@ impl Settler {
         instruction: &Instruction,
         ResolvedOperation { party, operation }: ResolvedOperation,
     ) -> Result<(Party, SettlementRecord), EngineError> {
-        let signer = || {
-            caller.check_may_act_for(&party)?;
-            self.names.signer(&party)
-        };
+        let visibility = caller.visibility();
         let record = match operation {
-            DeskOperation::ActionWithReference(_, LedgerAction::Swap(swap)) => {
-                Box::pin(self.committer.swap_at_most_once(&self.names, caller, &swap)).await?
-            }
             DeskOperation::ActionWithReference(reference, action) => {
-                let second = instruction.additional_references.second_reference.as_ref();
-                match self.committer.commit_at_most_once(caller, &signer()?, reference, second, &action).await {
-                    Ok(record) => record,
-                    Err(error) => {
-                        let intended_proposal =
-                            Box::pin(self.resolver.locate_proposal_to_accept(instruction, party)).await;
-                        return Err(Box::pin(self.proposals.explain_mismatch(
-                            &caller.visibility(),
-                            error,
-                            intended_proposal,
-                        ))
-                        .await);
+                let second_reference = instruction.additional_references.second_reference.as_ref();
+                let commit =
+                    Commit { settler: self, caller, party, reference: &reference, second_reference, action: &action };
+                match commit.run().await {
+                    Err(error @ EngineError::NotProposed(_)) => {
+                        let intended = Box::pin(self.resolver.locate_proposal_to_accept(instruction, party)).await;
+                        Err(Box::pin(self.proposals.explain_mismatch(&visibility, error, intended)).await)
                     }
-                }
+                    result => result,
+                }?
             }
             DeskOperation::Cancel(kind, name) => {
-                Box::pin(self.proposals.cancel(&caller.visibility(), &signer()?, kind, &name)).await?
+                caller.check_may_act_for(&party)?;
+                Box::pin(self.proposals.cancel(&visibility, &self.names.signer(&party)?, kind, &name)).await?
             }
         };
         Ok((party, record))
@@ -329,152 +313,5 @@ const fn ordering_key_use_for_action(action: InstructionAction) -> Option<Orderi
         InstructionAction::Propose => Some(OrderingKeyUse::SettlesOrProposes),
         InstructionAction::Accept => Some(OrderingKeyUse::Accepts),
         InstructionAction::Reject | InstructionAction::Withdraw => Some(OrderingKeyUse::Cancels),
-    }
-}
-
-/// Submits payments, issuances, proposals, acceptances and swaps to the ledger, at most once per reference.
-#[derive(Debug)]
-pub(crate) struct Committer {
-    journal: Arc<Journal>,
-    follower: Arc<LedgerFollower>,
-    settlement_lookup: Arc<SettlementLookup>,
-    proposals: Arc<ProposalService>,
-    strategies: Arc<ContentionStrategies>,
-    direct_sender: Arc<DirectTransactionSender>,
-    presenter: Arc<SettlementPresenter>,
-    /// Per-reference locks, so that only one instruction uses a reference at a time.
-    reference_locks: RefCountedMap<Mutex<()>>,
-}
-
-impl Committer {
-    pub(crate) fn new(
-        journal: &Arc<Journal>,
-        follower: &Arc<LedgerFollower>,
-        lookup: &Arc<SettlementLookup>,
-        proposals: &Arc<ProposalService>,
-        strategies: &Arc<ContentionStrategies>,
-        direct: &Arc<DirectTransactionSender>,
-        presenter: &Arc<SettlementPresenter>,
-    ) -> Self {
-        Self {
-            journal: Arc::clone(journal),
-            follower: Arc::clone(follower),
-            settlement_lookup: Arc::clone(lookup),
-            proposals: Arc::clone(proposals),
-            strategies: Arc::clone(strategies),
-            direct_sender: Arc::clone(direct),
-            presenter: Arc::clone(presenter),
-            reference_locks: RefCountedMap::default(),
-        }
-    }
-
-    async fn commit_at_most_once(
-        &self,
-        caller: &dyn Caller,
-        signer: &Arc<dyn Signer>,
-        reference: SettlementReference,
-        second_reference: Option<&SettlementReference>,
-        action: &LedgerAction,
-    ) -> Result<SettlementRecord, EngineError> {
-        let party = signer.party();
-        let lock = self.reference_locks.acquire(*NoteId::of_reference(&party, &reference).as_bytes());
-        let _guard = lock.lock().await;
-        let mut existing = self.settlement_lookup.find_for_own_party(party, party, &reference).await?;
-        if existing.is_some() {
-            // Catch up with the ledger and read the record again, because a proposal may no longer be open, or a
-            // restore from backup may have undone the settlement.
-            Box::pin(self.follower.wait_until_caught_up()).await.map_err(outcome_unknown_error)?;
-            existing = self.settlement_lookup.find_for_own_party(party, party, &reference).await?;
-        }
-        let record = match existing {
-            Some(record) => record,
-            None => match self.commit(caller, signer, &reference, second_reference, action).await {
-                Ok(()) => self
-                    .journal
-                    .find_by_reference(party, &reference)
-                    .await?
-                    .ok_or_else(|| outcome_unknown_error("the settlement is not in the journal"))?,
-                // After a conflict, look up the reference on the ledger, because another desk may have executed the
-                // same instruction and consumed the funds or the proposal.
-                Err(error) if error.is_ledger_state_conflict() => {
-                    Box::pin(self.settlement_lookup.find_on_ledger(party, &reference)).await?.ok_or(error)?
-                }
-                Err(error) => return Err(error),
-            },
-        };
-        check_record_matches_action(&record, &party, &reference, action)?;
-        Ok(record)
-    }
-
-    /// Submits a payment, issuance, proposal or acceptance, and waits until the journal has recorded it.
-    async fn commit(
-        &self,
-        caller: &dyn Caller,
-        signer: &Arc<dyn Signer>,
-        reference: &SettlementReference,
-        second_reference: Option<&SettlementReference>,
-        action: &LedgerAction,
-    ) -> Result<(), EngineError> {
-        let party = signer.party();
-        match action {
-            LedgerAction::Issue(leg) => {
-                caller.check_may_deliver(&party, &[*leg])?;
-                Box::pin(self.direct_sender.issue(signer, leg, reference)).await
-            }
-            LedgerAction::Pay(leg) => {
-                let payment = Request::pay(party, leg.receiver, leg.asset, leg.quantity, 0);
-                self.settle_with_strategy(caller, signer, payment, reference, second_reference).await
-            }
-            LedgerAction::Propose(terms, expires_in) => {
-                let lock = self.proposals.terms_lock(&terms.id());
-                let _guard = lock.lock().await;
-                let proposal =
-                    Request::Propose { terms: terms.clone(), expires_at: self.proposals.expiry_time(*expires_in) };
-                self.settle_with_strategy(caller, signer, proposal, reference, second_reference).await
-            }
-            LedgerAction::Accept(terms) => {
-                let proposal = self.proposals.find_for_acceptance(&caller.visibility(), &party, terms).await?;
-                self.settle_with_strategy(caller, signer, Request::Settle(proposal), reference, second_reference).await
-            }
-            LedgerAction::Swap(_) => unreachable!("a swap has two signers, and goes through `swap_at_most_once`"),
-        }
-    }
-
-    async fn settle_with_strategy(
-        &self,
-        caller: &dyn Caller,
-        signer: &Arc<dyn Signer>,
-        request: Request,
-        reference: &SettlementReference,
-        second_reference: Option<&SettlementReference>,
-    ) -> Result<(), EngineError> {
-        let (party, Terms { legs, .. }) = (signer.party(), request.terms());
-        caller.check_may_deliver(&party, legs)?;
-        let paid: Vec<AssetType> = legs.iter().filter(|leg| leg.payer == party).map(|leg| leg.asset).collect();
-        let settlement = async {
-            let strategy = self.strategies.get_or_open(signer, &paid).await?;
-            match second_reference {
-                Some(second_reference) => {
-                    strategy.settle_as_pair(request, ReferencePair::new(reference.clone(), second_reference.clone()))
-                }
-                None => strategy.settle_as(request, reference.clone()),
-            }
-            .await
-        };
-        match settlement.await {
-            Ok(settlement) => {
-                self.wait_until_journalled(settlement.batch, settlement.kept).await;
-                Ok(())
-            }
-            Err(reason) => Err(Box::pin(self.presenter.unsettled_error(reason, &paid)).await),
-        }
-    }
-
-    /// Waits until the journal has recorded `batch`, then releases the transaction's outbox entry.
-    async fn wait_until_journalled(&self, batch: u64, outbox_entry: Kept) {
-        // If this task is aborted, the entry must stay in the outbox so that the next process finds the transaction.
-        let outbox_entry = ManuallyDrop::new(outbox_entry);
-        self.follower.wait_for_batch(batch).await;
-        drop(ManuallyDrop::into_inner(outbox_entry));
     }
 }

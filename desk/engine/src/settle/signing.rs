@@ -6,12 +6,13 @@
 mod policies;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::holdings::{MergePlan, quantity_of, select_inputs};
 use client::strategy::Unsettled;
+use client::write::Write;
 use client::{Client, Consistency, Context, Prepared, Shortage, TransactionBuilder};
 use ledger::identifier::canonical_bytes;
 use ledger::view::LiveOutput;
@@ -30,7 +31,7 @@ use crate::model::instruction::Instruction;
 use crate::model::record::{SettlementRecord, format_rfc3339};
 use crate::settle::decimals::DecimalsGuard;
 use crate::settle::direct::{description_conflict_error, require_committed, settlement_events};
-use crate::settle::proposals::{ProposalService, add_cancellation};
+use crate::settle::proposals::{ProposalService, cancellation};
 use crate::settle::resolver::{DeskOperation, LedgerAction, ResolvedOperation};
 
 pub use policies::PolicySignature;
@@ -113,60 +114,29 @@ impl ExternalSigning {
         let ResolvedOperation { party, operation } = self.decimals_guard.resolver().resolve(instruction).await?;
         caller.check_may_act_for(&party)?;
         self.decimals_guard.names().check_readable(&party)?;
-        let (reference, action) = match operation {
-            DeskOperation::ActionWithReference(reference, action) => (reference, action),
-            DeskOperation::Cancel(kind, name) => {
-                let (record, transaction) = (
-                    self.proposals.find_by_locator(&caller.visibility(), &name).await?,
-                    self.begin_transaction().await?,
-                );
-                return Ok(add_cancellation(transaction, &party, kind, &record)?.prepare()?);
-            }
-        };
-        self.check_reference_unused(party, &reference).await?;
-        let mut transaction = self.begin_transaction().await?;
-        match action {
-            LedgerAction::Pay(Leg { receiver: to, asset, quantity, .. }) => {
-                let (positions, limits) = (
-                    spendable_positions(&self.client.all_holdings(&party).await?, &asset),
-                    transaction.context().limits,
-                );
-                if !is_too_fragmented(&positions, quantity, limits.command_inputs_max) {
-                    // Use a command, whose inputs the ledger selects, so that payments prepared at the same time do not
-                    // compete for the same positions.
-                    let command = Command::Transfer { asset, from: party, to, quantity };
-                    return Ok(Prepared::command_as(transaction.context(), command, Some((party, reference)))?);
+        let (write, reference) = match operation {
+            DeskOperation::ActionWithReference(reference, action) => {
+                self.check_reference_unused(party, &reference).await?;
+                if let LedgerAction::Pay(Leg { receiver: to, asset, quantity, .. }) = action {
+                    let positions = spendable_positions(&self.client.all_holdings(&party).await?, &asset);
+                    let context = *self.begin_transaction().await?.context();
+                    if !is_too_fragmented(&positions, quantity, context.limits.command_inputs_max) {
+                        // Use a command, whose inputs the ledger selects, so that payments prepared at the same time do
+                        // not compete for the same positions.
+                        let command = Command::Transfer { asset, from: party, to, quantity };
+                        return Ok(Prepared::command_as(&context, command, Some((party, reference)))?);
+                    }
                 }
-                self.check_sufficient_funds(&positions, asset, quantity).await?;
-                add_inputs(&mut transaction, positions, quantity, limits.inputs_max, merges)?;
-                transaction.transfer(party, to, asset, quantity);
+                (self.proposals.to_write(&caller.visibility(), &party, &action).await?, Some(reference))
             }
-            LedgerAction::Swap(_) => {
-                let reason = "a swap needs both keys at the desk: prepare `propose` for the party and `accept` for the \
-                    counterparty";
-                return Err(Problem::bad_request("action", reason).into());
-            }
-            LedgerAction::Issue(leg) => _ = transaction.issue(leg.asset, leg.receiver, leg.quantity),
-            LedgerAction::Propose(terms, expires_in) => {
-                self.add_funding_inputs(&mut transaction, &party, terms.legs.iter(), 0, merges).await?;
-                transaction.propose(&terms, 0, self.proposals.expiry_time(expires_in));
-            }
-            LedgerAction::Accept(terms) => {
-                let proposal = self.proposals.find_for_acceptance(&caller.visibility(), &party, &terms).await?;
-                let is_funded = |leg: u16| {
-                    proposal
-                        .allocations
-                        .iter()
-                        .any(|output| matches!(output.contract, Contract::Allocation(locked) if locked.leg == leg))
-                };
-                let open: Vec<&Leg> =
-                    (0..).zip(&proposal.terms.legs).filter(|(leg, _)| !is_funded(*leg)).map(|(_, leg)| leg).collect();
-                self.add_funding_inputs(&mut transaction, &party, open.into_iter(), proposal.allocations.len(), merges)
-                    .await?;
-                transaction.settle(&proposal.terms, &proposal.allocations);
-            }
-        }
-        Ok(transaction.reference(party, reference).prepare()?)
+            DeskOperation::Cancel(kind, name) => (
+                cancellation(&party, kind, &self.proposals.find_by_locator(&caller.visibility(), &name).await?)?,
+                None,
+            ),
+        };
+        let mut transaction = self.begin_transaction().await?;
+        self.add_funding_inputs(&mut transaction, &party, &write, merges).await?;
+        Ok(write.build(transaction, party, reference.as_ref())?.remove(0))
     }
 
     /// Builds the unsigned transaction that records an asset's description.
@@ -260,24 +230,19 @@ impl ExternalSigning {
         )))
     }
 
-    /// Adds the party's largest positions as inputs until they cover its payments in `legs`.
+    /// Adds the party's largest positions as inputs until they cover the write.
     async fn add_funding_inputs(
         &self,
         transaction: &mut TransactionBuilder,
         party: &Party,
-        legs: impl Iterator<Item = &Leg>,
-        other_inputs: usize,
+        write: &Write,
         merges: &mut Vec<Prepared>,
     ) -> Result<(), EngineError> {
-        let mut needs = BTreeMap::<AssetType, i128>::new();
-        for leg in legs.filter(|leg| leg.payer == *party) {
-            let needed_units = needs.entry(leg.asset).or_default();
-            *needed_units = needed_units.saturating_add(leg.quantity.minor_units());
-        }
-        let holdings = self.client.all_holdings(party).await?;
-        let mut inputs_left = transaction.context().limits.inputs_max.saturating_sub(other_inputs);
-        while let Some((asset, required)) = needs.pop_first() {
-            let (positions, required) = (spendable_positions(&holdings, &asset), Quantity::new(required));
+        let mut needs = write.required_funds(party)?.into_iter();
+        let holdings = if needs.len() == 0 { Vec::new() } else { self.client.all_holdings(party).await? };
+        let mut inputs_left = transaction.context().limits.inputs_max.saturating_sub(write.inputs().len());
+        while let Some((asset, required)) = needs.next() {
+            let positions = spendable_positions(&holdings, &asset);
             self.check_sufficient_funds(&positions, asset, required).await?;
             // Reserve one input for each asset that still has to be funded.
             inputs_left -=

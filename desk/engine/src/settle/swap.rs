@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use client::Signer;
+use client::write::Content;
 use injected_bugs::{InjectedBug, is_injected};
-use ledger::{AssetType, Party, SettlementReference, Terms};
+use ledger::{AssetType, EventKind, Party, SettlementReference, Terms};
 use proto::Problem;
 
 use crate::base::error::EngineError;
@@ -52,11 +53,14 @@ impl DeskSwap {
         Ok(self.parties.iter().try_for_each(|party| caller.check_may_deliver(party, &self.terms.legs))?)
     }
 
+    pub(crate) fn content(&self) -> Content {
+        Content::new(EventKind::Settled, &self.terms.legs)
+    }
+
     /// Returns whether `record` settled this trade under the same references. The counterparty may have sent the swap,
     /// or the trade may have settled as a proposal and an acceptance.
     pub(crate) fn matches_settlement(&self, record: &SettlementRecord) -> bool {
-        record.status() == SettlementStatus::Settled
-            && record.has_legs(&self.terms.legs)
+        self.content().repeats(&record.content())
             && self
                 .references
                 .iter()

@@ -290,8 +290,11 @@ fn a_module_of_the_desk_engine_imports_only_those_declared_before_it() {
 fn a_layer_of_the_sdk_or_the_replica_imports_only_those_declared_before_it() {
     let source = workspace_root().join("client/src");
     let mut layers = submodules(&std::fs::read_to_string(source.join("lib.rs")).unwrap());
-    assert_eq!(layers, ["transaction", "connection", "verification", "funding", "testkit", "settle", "example"]);
-    assert_eq!(forward_imports(&source, "crate::", &layers[..5]), Vec::<String>::new());
+    assert_eq!(
+        layers,
+        ["transaction", "connection", "verification", "write", "funding", "testkit", "settle", "example"]
+    );
+    assert_eq!(forward_imports(&source, "crate::", &layers[..6]), Vec::<String>::new());
     layers.swap(0, 1);
     assert!(forward_imports(&source, "crate::", &layers).contains(&"connection uses crate::transaction".to_owned()));
 

@@ -40,10 +40,11 @@ const ENTRY_POINTS: [EntryPoint; 4] =
     [EntryPoint::Settle, EntryPoint::LowLevelAccount, EntryPoint::Wallet, EntryPoint::Desk];
 
 /// The released differences in presentation: an entry point, the response of `settle`, and its own response.
+/// Outside this table, the desk also reports a conflict if a party proposes a trade that it has accepted under the same
+/// reference.
 const DIFFERENCES: &[(EntryPoint, Response, Response)] = &[
     (EntryPoint::Desk, Response::Repeat, Response::Success),
     (EntryPoint::Wallet, Response::Repeat, Response::Error(214)),
-    (EntryPoint::Wallet, CONFLICT, Response::Error(214)),
     (EntryPoint::LowLevelAccount, Response::Repeat, Response::Error(214)),
     (EntryPoint::LowLevelAccount, CONFLICT, Response::Error(214)),
 ];
@@ -168,4 +169,26 @@ async fn a_proposal_has_the_same_effect_through_every_entry_point() {
 #[tokio::test]
 async fn an_acceptance_has_the_same_effect_through_every_entry_point() {
     assert_eq!(wrong_results(Kind::Acceptance).await, BTreeSet::new());
+}
+
+/// The low-level account does not compare content, so `RepeatContentUnchecked` does not apply to it.
+#[tokio::test]
+#[cfg(feature = "injected-bugs")]
+async fn injected_bugs_are_detected() {
+    use injected_bugs::InjectedBug;
+
+    for (bug, unaffected) in [
+        (InjectedBug::EarlierAttemptNotLookedUp, None),
+        (InjectedBug::RepeatContentUnchecked, Some(EntryPoint::LowLevelAccount)),
+    ] {
+        injected_bugs::inject(Some(bug));
+        let wrong = wrong_results(Kind::Payment).await;
+        injected_bugs::inject(None);
+        let failing: BTreeSet<_> = wrong.iter().map(|(entry_point, _)| *entry_point).collect();
+        assert_eq!(
+            failing,
+            ENTRY_POINTS.into_iter().filter(|it| Some(*it) != unaffected).collect(),
+            "{bug}: {wrong:?}"
+        );
+    }
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use client::{Account, Client, Consistency, Key, Outcome, Prepared, ProblemKind, Watch};
 use futures::StreamExt;
-use ledger::{Command, Leg, Quantity, Terms};
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Command, Intent, Leg, Quantity, Terms};
 use serde_json::{Value, json};
 use test_cluster::clients::long_deadline_client;
 use tls::Role;
@@ -55,6 +56,37 @@ async fn the_wallet_reads_with_its_key_and_only_an_auditor_verifies_the_ledger()
     assert!(run_as_role(&venue, None, &verify).await.unwrap_err().contains("is restricted to an auditor"));
     eventually(|| async { run_as_role(&venue, Some(Role::Auditor), &verify).await.ok() }).await;
     assert!(run_as_role(&venue, Some(Role::Operator), &["admin", "status"]).await.unwrap().contains("\nprivate: "));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wallet_payment_signs_a_head_hides_the_balance_and_is_shown_in_a_conflict() {
+    let venue = Venue::start(&["--private", "--provers", "0"]).await;
+    let key = venue.key_file("marked-alice");
+    let carol = venue.key("carol").party().to_string();
+    let usd = format!("USD@{}", venue.key("bank").party());
+    let pay = async |amount: &str| {
+        let command = ["transfer", &carol, amount, &usd, "--reference", "W-1", "--json"];
+        let output =
+            run_as_role(&venue, None, &[&["wallet", "--key", key.to_str().unwrap()], &command[..]].concat()).await;
+        serde_json::from_str::<Value>(output.unwrap_or_else(|both| both).lines().next().unwrap()).unwrap()
+    };
+    let paid = pay("12.34").await;
+    let id = paid["transaction"].as_str().unwrap_or_else(|| panic!("{paid}"));
+
+    let receiver = client(&venue);
+    receiver.read_for(Arc::new(venue.key("carol")));
+    let status = receiver.transaction(&id.parse().unwrap(), Consistency::Linearizable, true).await.unwrap();
+    let body = ReceivedTransaction::decode(&status.body.unwrap()).unwrap().into_transaction().body;
+    assert!(body.seen_head.is_some());
+    let Intent::Movements(movements) = body.intent else { panic!("{body:?}") };
+    let visible = movements.inputs.iter().map(|input| &input.contract).chain(&movements.outputs);
+    assert_eq!(Vec::from_iter(visible.map(|it| it.value().unwrap().1)), [Quantity::new(1_234); 2]);
+
+    assert_eq!(pay("12.34").await["detail"]["code"], 214);
+    let conflict = pay("7.00").await;
+    assert_eq!(conflict["detail"]["code"], 419);
+    let message = conflict["detail"]["message"].as_str().unwrap();
+    assert!(message.contains(id) && message.contains("12.34"), "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,24 +1,22 @@
-//! Executes a batch of swaps in one transaction: builds the transaction from the parties' reserved funds, collects all
-//! signatures, sends it, and reports the outcome to each swap.
+//! Executes a batch of swaps in one transaction, and reports the outcome to each swap.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use ledger::{Body, Party, Rejection};
+use ledger::{Party, Rejection};
 use seams::compiled_once;
 use seams::saturating;
 use tokio::time::{Instant, sleep};
 
 use super::super::attempt::may_succeed_later;
+use super::super::joint_transaction::{JointTransaction, SendResult};
 use super::super::outbox::PendingResultDelivery;
 use super::super::request::{Settled, Unsettled};
 use super::super::reservation::FundsReservation;
 use super::super::swapper::outcome_to_result;
 use super::{JointFault, JointSwap, JointSwapParties};
-use crate::connection::rebuild::RebuildCounter;
 use crate::transaction::outcome::{Unresolved, spent_input};
-use crate::transaction::prepared::SignedTransaction;
 
 /// Swaps that share a transaction.
 pub(super) struct SwapBatch {
@@ -35,20 +33,21 @@ pub(super) struct BatchResult {
     pub(super) swaps_to_retry: Vec<JointSwap>,
 }
 
-enum SendResult {
-    Committed(Settled, Option<PendingResultDelivery>),
-    /// A policy change has invalidated a party's signatures. The outcome stays unknown, because the transaction can be
-    /// signed again until it expires.
-    InvalidatedByPolicyChange(Unresolved),
-}
-
 impl SwapBatch {
     /// Settles the batch's swaps in one transaction. `reservations` contains each party's reserved funds, sorted by
     /// party id.
     #[compiled_once]
     pub(super) async fn execute(self, reservations: Vec<FundsReservation>) -> BatchResult {
         let (started, swap_count) = (Instant::now(), self.swaps.len());
-        let result = self.send(reservations).await;
+        let transaction = JointTransaction {
+            submitter: &self.parties.submitting_swapper,
+            swappers: &self.parties.swappers,
+            add_trades: &|transaction| {
+                self.swaps.iter().for_each(|swap| transaction.settle_with_references(&swap.terms, &swap.references));
+            },
+            check: &|_, _| Ok(()),
+        };
+        let result = transaction.send(reservations, swap_count).await;
         let latency = started.elapsed();
         let swaps_to_retry = match result {
             Ok(SendResult::InvalidatedByPolicyChange(token)) => self.retry_unauthorised_swaps(token),
@@ -59,70 +58,6 @@ impl SwapBatch {
             Err(fault) => self.handle_failure(fault).await,
         };
         BatchResult { swap_count, latency, swaps_to_retry }
-    }
-
-    /// Submits the transaction, and rebuilds it if its expiry time, or the ledger head that it includes, is outdated.
-    /// Returns once every party's funds reservation has been closed.
-    async fn send(&self, reservations: Vec<FundsReservation>) -> Result<SendResult, JointFault> {
-        let signers: Vec<_> = self.parties.swappers.iter().map(|it| Arc::clone(&it.sender.owner.signer)).collect();
-        let mut rebuilds = RebuildCounter::default();
-        loop {
-            let (signed, body) = match self.build_and_sign(&reservations).await {
-                Ok(built) => built,
-                Err(fault) => {
-                    for reservation in reservations {
-                        reservation.release().await;
-                    }
-                    return Err(fault);
-                }
-            };
-            let (outcome, delivery) =
-                self.parties.submitting_swapper.sender.send_with_signers(&signers, signed, self.swaps.len()).await;
-            if let Some(token) = outcome.resolution_token_if_unauthorised() {
-                for (reservation, swapper) in reservations.into_iter().zip(&self.parties.swappers) {
-                    swapper.abandon_reservation(reservation).await;
-                }
-                return Ok(SendResult::InvalidatedByPolicyChange(token.clone()));
-            }
-            if rebuilds.should_rebuild(&self.parties.submitting_swapper.sender.client, &outcome) {
-                continue;
-            }
-            let party = outcome.rejection().and_then(|rejection| party_at_fault(rejection, &reservations));
-            for (reservation, swapper) in reservations.into_iter().zip(&self.parties.swappers) {
-                reservation.finish_with_outcome(&swapper.sender, &body, outcome.clone()).await;
-            }
-            return outcome_to_result(outcome)
-                .map(|settled| SendResult::Committed(settled, delivery))
-                .map_err(|reason| JointFault { party, reason });
-        }
-    }
-
-    async fn build_and_sign(&self, reservations: &[FundsReservation]) -> Result<(SignedTransaction, Body), JointFault> {
-        let unattributed_fault = |reason| JointFault { party: None, reason };
-        let transaction = self.parties.submitting_swapper.sender.client.begin().await;
-        let mut transaction = transaction.map_err(Unsettled::Refused).map_err(unattributed_fault)?;
-        for swap in &self.swaps {
-            transaction.settle(&swap.terms, &[]);
-            for (party, reference) in &swap.references {
-                transaction.reference(*party, reference.clone());
-            }
-        }
-        for (FundsReservation { funding_draft: funds, .. }, swapper) in reservations.iter().zip(&self.parties.swappers)
-        {
-            transaction.spend_all(&funds.claimed_positions);
-            for grant in &funds.grants {
-                transaction.under_grant(grant);
-            }
-            for (asset, quantity) in &funds.split_outputs {
-                transaction.transfer(swapper.party(), swapper.party(), *asset, *quantity);
-            }
-        }
-        let mut prepared = transaction.into_prepared().map_err(|fault| unattributed_fault(fault.into()))?;
-        for swapper in &self.parties.swappers {
-            let signed = swapper.sender.sign(prepared).await;
-            prepared = signed.map_err(|reason| JointFault { party: Some(swapper.party()), reason })?;
-        }
-        prepared.into_signed().map_err(|fault| unattributed_fault(fault.into()))
     }
 
     pub(super) fn respond_settled(self, settled: &Settled, delivery: Option<PendingResultDelivery>) {
@@ -198,21 +133,4 @@ impl SwapBatch {
             swaps.flat_map(|(index, swap)| swap.references.iter().map(move |(party, _)| (index, Some(*party))));
         notes.nth(usize::from(*note))
     }
-}
-
-/// Returns the party whose spent position or revoked grant caused the rejection, if any.
-pub(in crate::funding::strategy) fn party_at_fault(
-    rejection: &Rejection,
-    reservations: &[FundsReservation],
-) -> Option<Party> {
-    let spent = if let Rejection::ReferenceSpent { output, .. } | Rejection::ReferenceUnknown { output, .. } = rejection
-    {
-        *output
-    } else {
-        spent_input(rejection)?
-    };
-    let mut funds = reservations.iter().flat_map(|reservation| {
-        reservation.funding_draft.claimed_positions.iter().chain(&reservation.funding_draft.grants)
-    });
-    funds.find(|output| output.id == spent).map(|output| output.contract.holder())
 }

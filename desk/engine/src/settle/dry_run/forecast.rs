@@ -5,6 +5,7 @@ use std::collections::btree_map::Entry;
 
 use client::Shortage;
 use client::strategy::Unsettled;
+use client::write::{Content, have_same_legs};
 use ledger::{AssetType, EventKind, Leg, Party, Quantity, SettlementReference, TermsId};
 use proto::{Problem, ProblemKind};
 
@@ -13,7 +14,7 @@ use crate::base::error::EngineError;
 use crate::model::record::SettlementRecord;
 use crate::settle::ordering::OrderingKey;
 use crate::settle::proposals::{check_proposal_open, is_cancellation_complete, no_locked_funds_problem};
-use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, check_record_matches_action};
+use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator};
 use crate::settle::swap::DeskSwap;
 
 /// The maximum number of references and proposals that one dry run tracks. Each takes a few hundred bytes.
@@ -126,7 +127,7 @@ impl DryRunForecast {
         existing_settlement: Option<&SettlementRecord>,
     ) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
         if let Some(record) = existing_settlement {
-            check_record_matches_action(record, party, reference, action)?;
+            action.check_repeats(record, party, reference)?;
             return Ok(Some((
                 format!("the instruction was already executed, and is {}", record.status().name()),
                 record.terms_id,
@@ -140,17 +141,8 @@ impl DryRunForecast {
         else {
             return Ok(None);
         };
-        let is_same = match (earlier, action) {
-            (LedgerAction::Pay(one), LedgerAction::Pay(other))
-            | (LedgerAction::Issue(one), LedgerAction::Issue(other)) => one == other,
-            (LedgerAction::Propose(one, _), LedgerAction::Propose(other, _)) => one.legs == other.legs,
-            (LedgerAction::Accept(one), LedgerAction::Accept(other)) => one == other,
-            (LedgerAction::Swap(_), LedgerAction::Propose(..) | LedgerAction::Accept(_)) => {
-                terms_id_of(earlier) == terms_id_of(action)
-            }
-            _ => false,
-        };
-        if is_same {
+        let content = |of: &LedgerAction| Content { terms: terms_id_of(of), ..of.content() };
+        if content(action).repeats(&content(earlier)) {
             Ok(Some((format!("this repeats instruction {index}"), terms_id_of(earlier))))
         } else {
             Err(reference_conflict_error(*index))
@@ -165,8 +157,7 @@ impl DryRunForecast {
         let terms = terms_id_of(earlier);
         let has_settled = terms.and_then(|terms| self.swaps.get(&terms)).is_some_and(|it| {
             matches!(it.closing_event_and_instruction_index, Some((EventKind::Settled, _)))
-                && it.legs.len() == swap.terms.legs.len()
-                && swap.terms.legs.iter().all(|leg| it.legs.contains(leg))
+                && have_same_legs(&it.legs, &swap.terms.legs)
         });
         match has_settled && uses.iter().all(|used| used.is_some_and(|(_, other)| terms_id_of(other) == terms)) {
             true => Ok(Some((format!("this repeats instruction {index}"), terms))),

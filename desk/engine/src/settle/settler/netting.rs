@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use client::NettedTrade;
 use client::strategy::{NettingFault, settle_netted};
-use ledger::NoteId;
 
 use super::Settler;
 use crate::base::error::{EngineError, outcome_unknown_error};
@@ -30,15 +29,12 @@ impl Settler {
         &self,
         trades: Vec<NettedTrade>,
     ) -> Result<Vec<SettlementRecord>, NettingFailure> {
+        let references: Vec<_> = trades.iter().flat_map(|trade| trade.references.clone()).collect();
+        self.committer.with_locks(&references, self.net_unless_used(trades)).await
+    }
+
+    async fn net_unless_used(&self, trades: Vec<NettedTrade>) -> Result<Vec<SettlementRecord>, NettingFailure> {
         let committer = &self.committer;
-        // Lock the references in sorted order, as swaps do, to avoid deadlocks.
-        let references = trades.iter().flat_map(|trade| &trade.references);
-        let ids: BTreeSet<NoteId> = references.map(|(by, it)| NoteId::of_reference(by, it)).collect();
-        let locks: Vec<_> = ids.iter().map(|id| committer.reference_locks.acquire(*id.as_bytes())).collect();
-        let mut guards = Vec::with_capacity(locks.len());
-        for lock in &locks {
-            guards.push(lock.lock().await);
-        }
         // Check the journal for references that are already in use. Unlike the ledger, the journal also detects pruned
         // references and references that only look identical.
         for (index, trade) in trades.iter().enumerate() {

@@ -4,8 +4,8 @@ use client::Proposal;
 use client::strategy::Request;
 use ledger::{Allocation, Origin, Party, SettlementReference, Terms};
 
-use super::Settler;
-use crate::base::error::{EngineError, outcome_unknown_error};
+use super::{Commit, Settler};
+use crate::base::error::EngineError;
 use crate::model::caller::UnrestrictedCaller;
 use crate::model::record::SettlementRecord;
 use crate::settle::proposals::allocation_output;
@@ -19,13 +19,14 @@ impl Settler {
         reference: &SettlementReference,
         action: &LedgerAction,
     ) -> Result<SettlementRecord, EngineError> {
-        self.committer
-            .commit_at_most_once(&UnrestrictedCaller, &self.names.signer(party)?, reference.clone(), None, action)
+        Commit { settler: self, caller: &UnrestrictedCaller, party: *party, reference, second_reference: None, action }
+            .run()
             .await
     }
 
     pub(crate) async fn settle_queued_swap(&self, swap: &DeskSwap) -> Result<SettlementRecord, EngineError> {
-        self.committer.swap_at_most_once(&self.names, &UnrestrictedCaller, swap).await
+        let (party, reference) = &swap.references[0];
+        self.commit_queued_instruction(party, reference, &LedgerAction::Swap(Box::new(swap.clone()))).await
     }
 
     /// Accepts a seller's offer for a queued instruction. Spends exactly the given allocation, because a later
@@ -46,7 +47,6 @@ impl Settler {
         committer
             .settle_with_strategy(&UnrestrictedCaller, &self.names.signer(party)?, request, reference, None)
             .await?;
-        let record = committer.journal.find_by_reference(*party, reference).await.map_err(outcome_unknown_error)?;
-        Ok(record.ok_or_else(|| outcome_unknown_error("the settlement is not in the journal"))?)
+        committer.read_committed(*party, reference).await
     }
 }

@@ -1,0 +1,91 @@
+//! Makes a wallet command's write at most once per reference, and tells a repeat from a conflict.
+
+use client::write::{Content, FirstStep, Write, WriteSteps, at_most_once, look_up_reference};
+use client::{Account, Outcome};
+use desk_engine::EngineError;
+use ledger::{AssetType, Rejection};
+
+use super::arguments::ReferenceOption;
+use super::lookups::pruned_references_warning;
+use super::session::{WalletSession, explain_shortage};
+use crate::cli::naming::NameFormatter;
+
+/// An attempt that was rejected as a duplicate, or that failed without an outcome.
+type Failure = anyhow::Result<Outcome>;
+
+struct WalletWrite<'a> {
+    session: &'a WalletSession,
+    reference_option: &'a ReferenceOption,
+    write: Write,
+}
+
+impl WriteSteps for WalletWrite<'_> {
+    type Output = Outcome;
+    type Error = Failure;
+
+    async fn attempt(&mut self) -> Result<Outcome, Failure> {
+        let account = self.session.open_account_with_reference(self.reference_option).await.map_err(Err)?;
+        match account.execute(self.write.clone()).await {
+            Ok(duplicate @ Outcome::Rejected { rejection: Rejection::NoteRepeated { .. }, .. }) => Err(Ok(duplicate)),
+            Ok(outcome) => Ok(outcome),
+            Err(fault) => {
+                let funds = self.write.required_funds(&account.party()).unwrap_or_default();
+                let assets: Vec<AssetType> = funds.into_iter().map(|(asset, _)| asset).collect();
+                Err(Err(explain_shortage(&account, &assets, fault)))
+            }
+        }
+    }
+
+    /// Never returns an original, because the wallet reports a repeat as error 214.
+    async fn find_original(&self, failure: Option<&Failure>) -> Result<Option<Outcome>, Failure> {
+        let (Some(content), None | Some(Ok(_))) = (self.write.content(), failure) else { return Ok(None) };
+        match self.session.require_unused_reference(self.reference_option, &content).await {
+            Err(fault) if failure.is_none() || !fault.is::<Rejection>() => Err(Err(fault)),
+            // After an attempt, its own rejection reports the repeat.
+            Ok(()) | Err(_) => Ok(None),
+        }
+    }
+}
+
+impl WalletSession {
+    pub(super) async fn write(&self, write: Write, reference_option: &ReferenceOption) -> anyhow::Result<Outcome> {
+        let mut steps = WalletWrite { session: self, reference_option, write };
+        Box::pin(at_most_once(&mut steps, FirstStep::LookUp)).await.or_else(|failure| failure)
+    }
+
+    /// Opens the party's account and attaches the `--reference` value, if given, to its operations.
+    pub(super) async fn open_account_with_reference(&self, option: &ReferenceOption) -> anyhow::Result<Account> {
+        let reference = option.for_new()?;
+        Ok(reference.into_iter().fold(self.open_account().await?, |account, it| account.with_reference(it)))
+    }
+
+    /// Fails if the party has already used the `--reference` value or a look-alike spelling of it: with error 214 if
+    /// `content` repeats that write, and otherwise with error 419.
+    pub(super) async fn require_unused_reference(
+        &self,
+        option: &ReferenceOption,
+        content: &Content,
+    ) -> anyhow::Result<()> {
+        let Some(reference) = &option.reference else { return Ok(()) };
+        let status = look_up_reference(&self.client, &self.keys.party(), reference).await?;
+        let Some((original, (event, _))) = Content::of_original(&self.client, &status).await?.zip(status.found) else {
+            if let Some(warning) = pruned_references_warning(status.forgotten) {
+                self.reference_reuse_warning.get_or_init(|| {
+                    eprintln!("warning: {warning}");
+                    warning
+                });
+            }
+            return Ok(());
+        };
+        if content.repeats(&original) {
+            return Err(Rejection::NoteRepeated { note: 0, winner: event.transaction }.into());
+        }
+        let assets = event.legs.iter().map(|leg| leg.asset);
+        let details = NameFormatter::for_assets(&self.client, &self.address_book, assets).await?.format_event(&event);
+        let detail = format!(
+            "this command had no effect, because the reference is already used for something else. Transaction {}: {details}",
+            event.transaction
+        );
+        Err(EngineError::ReferenceTaken(detail).into())
+    }
+}
