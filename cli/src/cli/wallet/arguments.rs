@@ -159,7 +159,7 @@ pub(super) struct PartyFormat {
 #[derive(Debug, Clone, Args)]
 pub(super) struct ReferenceOption {
     /// This party's identifier for the settlement, up to 140 bytes, visible to anyone who can read the transaction.
-    /// Reusing a reference, or one that looks identical, is rejected
+    /// Reusing it, or one that looks identical, fails: with error 214 for a repeat, and otherwise with 419
     #[arg(long)]
     pub(super) reference: Option<ReferenceForms>,
 }

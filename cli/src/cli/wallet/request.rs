@@ -200,9 +200,11 @@ impl WalletSession {
         members: Vec<Prepared>,
         request: &SigningRequest,
     ) -> anyhow::Result<ExitCode> {
+        let first = members.first().context("the request is empty")?.body().clone();
         let members = members.into_iter().map(Prepared::finish).collect::<Result<Vec<_>, _>>()?;
-        self.submission_progress.mark_submitted(&members.last().context("the request is empty")?.unresolved());
+        members.last().into_iter().for_each(|last| self.submission_progress.mark_submitted(&last.unresolved()));
         let outcome = Outcome::from_group(self.client.submit_group(&members).await);
+        self.check_for_conflict(&outcome, &first).await?;
         if matches!(outcome.rejection(), Some(Rejection::InputSpent { .. } | Rejection::InputUnknown { .. })) {
             eprintln!("another transaction has used the request's funds since it was prepared: prepare it again");
         }

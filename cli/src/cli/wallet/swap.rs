@@ -300,6 +300,7 @@ impl WalletSession {
     }
 
     async fn submit_signed_swap(&self, offer: &SwapOffer, prepared: Prepared) -> anyhow::Result<ExitCode> {
+        let body = prepared.body().clone();
         let signed = prepared.finish()?;
         self.submission_progress.mark_submitted(&signed.unresolved());
         let outcome = self.client.submit(&signed).await;
@@ -311,6 +312,7 @@ impl WalletSession {
             self.submission_progress.finish();
             return Ok(outcome::print_settled(offer.terms(), &winner, self.is_json_output));
         }
+        self.check_for_conflict(&outcome, &body).await?;
         outcome.rejection().into_iter().for_each(outcome::explain_spent_input);
         self.print_outcome(&outcome, Some(offer.terms()))
     }

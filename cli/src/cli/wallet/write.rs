@@ -1,9 +1,9 @@
 //! Makes a wallet command's write at most once per reference, and tells a repeat from a conflict.
 
 use client::write::{Content, FirstStep, Write, WriteSteps, at_most_once, look_up_reference};
-use client::{Account, Outcome};
+use client::{Account, Outcome, ReferenceForms};
 use desk_engine::EngineError;
-use ledger::{AssetType, Rejection};
+use ledger::{AssetType, Body, Note, Rejection, Sequence, SettlementEvent, TransactionId};
 
 use super::arguments::ReferenceOption;
 use super::lookups::pruned_references_warning;
@@ -38,12 +38,16 @@ impl WriteSteps for WalletWrite<'_> {
 
     /// Never returns an original, because the wallet reports a repeat as error 214.
     async fn find_original(&self, failure: Option<&Failure>) -> Result<Option<Outcome>, Failure> {
-        let (Some(content), None | Some(Ok(_))) = (self.write.content(), failure) else { return Ok(None) };
-        match self.session.require_unused_reference(self.reference_option, &content).await {
-            Err(fault) if failure.is_none() || !fault.is::<Rejection>() => Err(Err(fault)),
-            // After an attempt, its own rejection reports the repeat.
-            Ok(()) | Err(_) => Ok(None),
-        }
+        let (Some(content), Some(reference)) = (self.write.content(), &self.reference_option.reference) else {
+            return Ok(None);
+        };
+        let check = match failure {
+            None => self.session.require_unused_reference(self.reference_option, &content).await,
+            // The attempt's own rejection reports a repeat, so only a conflict replaces it.
+            Some(Ok(_)) => self.session.find_repeat(reference, &content).await.map(drop),
+            Some(Err(_)) => Ok(()),
+        };
+        check.map(|()| None).map_err(Err)
     }
 }
 
@@ -67,6 +71,35 @@ impl WalletSession {
         content: &Content,
     ) -> anyhow::Result<()> {
         let Some(reference) = &option.reference else { return Ok(()) };
+        let repeat = self.find_repeat(reference, content).await?;
+        repeat.map_or(Ok(()), |winner| Err(Rejection::NoteRepeated { note: 0, winner }.into()))
+    }
+
+    /// Fails with error 419 if a transaction from a file was rejected because another write has one of its references.
+    pub(super) async fn check_for_conflict(&self, outcome: &Outcome, body: &Body) -> anyhow::Result<()> {
+        let Some(Rejection::NoteRepeated { note, winner }) = outcome.rejection() else { return Ok(()) };
+        let Some(Note::Reference { party, reference, .. }) = body.notes.get(usize::from(*note)) else { return Ok(()) };
+        if *party != self.keys.party() {
+            let name = self.address_book.party_text(party);
+            return Err(conflict_error(&format!("{name} has already used its reference, in transaction {winner}")));
+        }
+        for event in SettlementEvent::of(body.id(), Sequence::new(0), body) {
+            let content =
+                Content { is_redemption: Some(body.atomic.is_some()), ..Content::new(event.kind, &event.legs) };
+            if event.references.contains(&(*party, reference.clone())) {
+                self.find_repeat(&reference.as_str().parse()?, &content).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the original's transaction if `content` repeats it, or `None` if the reference is unused. Fails with
+    /// error 419 if another write has the reference.
+    async fn find_repeat(
+        &self,
+        reference: &ReferenceForms,
+        content: &Content,
+    ) -> anyhow::Result<Option<TransactionId>> {
         let status = look_up_reference(&self.client, &self.keys.party(), reference).await?;
         let Some((original, (event, _))) = Content::of_original(&self.client, &status).await?.zip(status.found) else {
             if let Some(warning) = pruned_references_warning(status.forgotten) {
@@ -75,17 +108,22 @@ impl WalletSession {
                     warning
                 });
             }
-            return Ok(());
+            return Ok(None);
         };
         if content.repeats(&original) {
-            return Err(Rejection::NoteRepeated { note: 0, winner: event.transaction }.into());
+            return Ok(Some(event.transaction));
         }
         let assets = event.legs.iter().map(|leg| leg.asset);
         let details = NameFormatter::for_assets(&self.client, &self.address_book, assets).await?.format_event(&event);
-        let detail = format!(
-            "this command had no effect, because the reference is already used for something else. Transaction {}: {details}",
+        let usage =
+            if original.is_redemption == Some(true) { "a redemption, which starts with" } else { "another write, in" };
+        Err(conflict_error(&format!(
+            "the reference is already used for {usage} transaction {}: {details}",
             event.transaction
-        );
-        Err(EngineError::ReferenceTaken(detail).into())
+        )))
     }
+}
+
+fn conflict_error(cause: &str) -> anyhow::Error {
+    EngineError::ReferenceTaken(format!("this command had no effect, because {cause}")).into()
 }

@@ -173,3 +173,23 @@ async fn a_renewed_swap_keeps_both_references() {
     ];
     assert_steps(&wallets, &steps).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_whose_reference_was_used_for_something_else_meanwhile_is_a_conflict() {
+    let cluster = TestCluster::start(1).await;
+    let (wallets, _) = funded_wallets(&cluster).await;
+    let steps = [
+        ("alice", "transfer bob 1.00 USD --reference Q --prepare /first", true, ""),
+        ("alice", "transfer bob 2.00 USD --reference Q --prepare /second", true, ""),
+        ("alice", "request sign /first --yes", true, ""),
+        ("alice", "request sign /second --yes", true, ""),
+        ("alice", "transfer bob 2.00 USD --reference Q", true, "committed"),
+        ("alice", "request submit /first", false, "419"),
+        ("alice", "request submit /second", false, "214 NoteRepeated"),
+        ("alice", &*format!("{OFFER_COMMAND} --reference A-1"), true, "offered"),
+        ("bob", &format!("{COUNTERSIGN_COMMAND} --reference B-1"), true, "countersigned"),
+        ("bob", "issue BOND 1 --reference B-1", true, "committed"),
+        ("alice", "submit /accepted", false, "bob has already used its reference"),
+    ];
+    assert_steps(&wallets, &steps).await;
+}
