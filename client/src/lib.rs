@@ -25,7 +25,6 @@
 mod transaction;
 mod connection;
 mod verification;
-#[doc(hidden)]
 pub mod write;
 mod funding;
 pub mod testkit;
