@@ -68,7 +68,9 @@ impl Account {
             let claims_released = self.funds_wait_queues.claims_released.notified();
             let FundingShortfall { asset, required, shortage } = match self.try_claim_funds(funds, inputs_max) {
                 Ok(mut claims) => {
-                    let leaves_change = |(claim, (_, required)): (&Claim, &(_, Quantity))| !matches!(claim.outputs(), [only] if quantity_of(only) == *required);
+                    let leaves_change = |(claim, (_, required)): (&Claim, &(_, Quantity))| {
+                        claim.outputs().iter().map(quantity_of).ne([*required])
+                    };
                     if self.client.conceals_balances()
                         && let Some(index) = claims.iter().zip(funds).position(leaves_change)
                     {
@@ -183,7 +185,7 @@ impl Account {
         let (signed, _) = write::sign(&self.client, &*self.signer, vec![transaction.prepare()?]).await?;
         let outcome = self.submit(SignedSubmission::from_transactions(&signed), vec![claim]).await;
         match outcome {
-            // Let the caller retry a transaction that was only outdated. The caller's deadline limits the number of attempts.
+            // Let the caller retry a transaction that was only outdated, until its deadline.
             Outcome::Refused { problem } if !outcome.is_valid_for_too_long() => Err(problem.into()),
             Outcome::Committed { .. }
             | Outcome::Refused { .. }
