@@ -269,8 +269,8 @@ impl Client {
     }
 
     /// Hides the payer's balance from counterparties. Whenever this client [separates
-    /// counterparties](Self::separates_counterparties), its `shards` strategies and low-level accounts pay from a position of exactly the amount due. Each
-    /// payment first waits for an extra transaction that creates this position.
+    /// counterparties](Self::separates_counterparties), its `shards` strategies and low-level accounts pay from a
+    /// position of exactly the amount due. Each payment first waits for an extra transaction that creates this position.
     pub fn conceal_balances(&self) {
         self.inner.credentials.conceals_balances.store(true, Ordering::Relaxed);
     }
