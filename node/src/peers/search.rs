@@ -149,13 +149,18 @@ impl Peers {
             .flatten()
             .chain(hints.into_values())
         {
-            if !tried_addresses.contains(&address) && self.probe(node, &address).await {
-                // Probe the old address again before switching, because the member may have started just after the
-                // first probe.
-                if tokio::time::timeout(PROBE_TIMEOUT / 4, self.probe(node, &tried_addresses[0])).await != Ok(true) {
-                    self.record_address_change(node, known, address);
+            if !tried_addresses.contains(&address)
+                && self.send_status_request(node, &address, self.wrap_in_envelope(node, &[])).await.is_some()
+            {
+                // Probe the old address again first, because the member may have become reachable since. A successful
+                // probe of the new address accepts the process there, even if it is a clone.
+                if timeout(PROBE_TIMEOUT / 4, self.probe(node, &tried_addresses[0])).await == Ok(true) {
+                    return true;
                 }
-                return true;
+                if self.probe(node, &address).await {
+                    self.record_address_change(node, known, address);
+                    return true;
+                }
             }
             tried_addresses.push(address);
         }

@@ -11,7 +11,7 @@ use node::api::admin::MemberChange;
 use node::integrity::IntegrityTracker;
 use node::replica::{Replica, ReplicaDependencies};
 use node::restore_guard::RestoreBlockReason;
-use seams::{Inline, TaskGroup};
+use seams::{Address, Inline, TaskGroup};
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep};
 
@@ -23,6 +23,7 @@ scenarios! {
     a_removal_needs_a_majority_of_the_other_voters, SinglePeerRemovalClaimAccepted => "on one claim";
     parallel_restores_accept_no_writes, ParallelRestoreUnchecked => "accepts writes";
     a_node_rejoins_with_its_original_disk_after_running_on_a_stale_copy, OriginalDiskRejected => "rolled-back or cloned disk";
+    a_clone_is_not_accepted_because_one_probe_of_the_member_was_lost;
 }
 
 impl Scenario {
@@ -47,8 +48,20 @@ impl Scenario {
         members: &[NodeId],
         clock: Arc<NodeClock>,
     ) -> (TaskGroup, Replica) {
-        let (world, network, address) = (&self.fixture.simulation, &self.fixture.network, self.cluster.address(id));
+        self.start_unmanaged_node_at(self.cluster.address(id), id, disk, members, clock).await
+    }
+
+    async fn start_unmanaged_node_at(
+        &self,
+        address: Address,
+        id: NodeId,
+        disk: &SimDisk,
+        members: &[NodeId],
+        clock: Arc<NodeClock>,
+    ) -> (TaskGroup, Replica) {
+        let (world, network) = (&self.fixture.simulation, &self.fixture.network);
         let mut options = self.cluster.replica_options(id);
+        options.peers.address = address.clone();
         options.peers.configured_members =
             members.iter().map(|node| (*node, self.cluster.address(*node))).collect::<BTreeMap<_, _>>();
         let ((log, volume), group) = (disk.mount(), TaskGroup::new());
@@ -163,4 +176,26 @@ async fn a_node_rejoins_with_its_original_disk_after_running_on_a_stale_copy(see
     let is_registered = || cluster.replica(id).is_some_and(|(_, it)| it.peers().is_process_start_registered());
     scenario.require_eventually("the original is not registered", is_registered).await?;
     scenario.await_convergence(&scenario.leader_and_followers).await
+}
+
+/// The link to the member returns while a restarted node still waits for its first probe of that member to time out.
+async fn a_clone_is_not_accepted_because_one_probe_of_the_member_was_lost(seed: u64) -> ScenarioResult {
+    let scenario = Scenario::begin(seed, |_| {}).await;
+    let (cluster, [leader, restarted, member]) = (&scenario.cluster, scenario.leader_and_followers);
+    let hide_clone = || [leader, member].map(|node| scenario.cut_link(4, node));
+    let copy = cluster.disk(member).copy("clone");
+    cluster.crash(restarted);
+    scenario.cut_link(restarted, member);
+    hide_clone();
+    cluster.start(restarted).await;
+    let clock = Arc::new(NodeClock::exact(&scenario.fixture.simulation));
+    scenario.start_unmanaged_node_at(cluster.address(4), member, &copy, &[], clock).await;
+    sleep(SECOND).await;
+    scenario.fixture.network.heal();
+    hide_clone();
+    scenario.require_never("a voter stops", || cluster.replicas().len() < 3).await?;
+    require(
+        scenario.replica(restarted).peers().address_of(member) == Some(cluster.address(member)),
+        "the clone is accepted",
+    )
 }
