@@ -1,14 +1,19 @@
-//! Safe wrappers for the parts of RocksDB's checksum API that the `rocksdb` crate does not expose.
+//! Safe wrappers for the parts of RocksDB's API that the `rocksdb` crate does not expose: file checksums, and the space
+//! limit of compactions.
 //!
 //! This crate isolates the workspace's unsafe RocksDB calls. Every function borrows a RocksDB object for the duration
 //! of the call, copies the results into Rust values, and frees the memory that the C API allocated. No pointer leaves
 //! this crate.
+
+mod compaction_budget;
 
 use std::ffi::{CStr, c_char};
 use std::ptr::null_mut;
 
 use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, DB, Options};
+
+pub use compaction_budget::CompactionBudget;
 
 /// RocksDB's name for the checksum that [`enable_file_checksums`] selects.
 const CRC32C_FUNCTION_NAME: &CStr = c"FileChecksumCrc32c";

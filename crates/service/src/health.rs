@@ -20,7 +20,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use disk::DiskSpace;
+pub use disk::{DiskSpace, create_unnamed_file};
 pub(crate) use incidents::IncidentCounter;
 pub use process::ProcessHealth;
 pub use report::{HealthCondition, HealthReport, Severity};

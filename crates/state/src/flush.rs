@@ -42,6 +42,20 @@ impl LedgerState {
             .max(percent_of_total(memory.current_overlay.size_bytes(), bytes))
     }
 
+    /// Estimates the disk space that the unflushed changes will take, in bytes.
+    pub fn unflushed_disk_bytes(&self) -> u64 {
+        let memory = self.read_lock_memory_state();
+        let frozen = memory.frozen_changes.as_ref().map(|frozen| &frozen.changes);
+        let flushing = memory.flushed_overlay.as_ref().filter(|it| !it.is_fully_written).map(|it| &*it.changes);
+        let overlays = [Some(&memory.current_overlay), frozen, flushing].into_iter().flatten();
+        seams::saturating::to_u64(overlays.map(Overlay::estimated_write_bytes).sum::<usize>())
+    }
+
+    /// Returns the free disk space that the store needs for an overdue compaction, in bytes.
+    pub fn overdue_compaction_bytes(&self) -> u64 {
+        self.kv.overdue_compaction_bytes()
+    }
+
     /// Returns metrics on the size of the unflushed in-memory changes and on the duration of flushes.
     pub fn overlay_metrics(&self) -> OverlayMetrics {
         let memory_percent = self.overlay_memory_percent();

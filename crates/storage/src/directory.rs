@@ -270,6 +270,12 @@ pub(crate) fn sync_directory_and_files(path: &Path) -> Result<(), StorageFault> 
     sync(path)
 }
 
+/// Returns the free space on the file system that holds `path`, in bytes, or `None` if it is not known.
+pub(crate) fn available_bytes(path: &Path) -> Option<u64> {
+    let statistics = rustix::fs::statvfs(path).ok().filter(|statistics| statistics.f_blocks > 0)?;
+    Some(statistics.f_bavail.saturating_mul(statistics.f_frsize))
+}
+
 /// Returns the disk space allocated to all files under a directory, in bytes. A file with several hard links is counted
 /// once.
 pub(crate) fn disk_usage(path: &Path) -> Result<u64, StorageFault> {

@@ -122,6 +122,12 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// The directory cannot be read.
     fn bytes_on_disk(&self) -> Result<u64, StorageFault>;
 
+    /// The free space that the store needs for a compaction without which it would soon stop accepting writes. Does not
+    /// block.
+    fn overdue_compaction_bytes(&self) -> u64 {
+        0
+    }
+
     /// Bytes that each table occupies on disk, without snapshots. Empty if the store does not know.
     fn disk_bytes_per_table(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
         Ok(Vec::new())

@@ -4,11 +4,13 @@
 
 mod compaction;
 mod deletion;
+mod space;
 
 use std::path::Path;
 
 pub(crate) use self::compaction::{CompactionRateLimiter, CompactionThrottle};
 pub(crate) use self::deletion::PacedDeletion;
+pub(crate) use self::space::CompactionSpaceLimit;
 
 /// The free disk space below which compaction and file deletion are no longer throttled, because both reclaim space.
 const PACING_FREE_DISK_BYTES_MIN: u64 = 2 << 30;
@@ -29,6 +31,5 @@ pub(crate) fn limit_writes(options: &mut rocksdb::Options, path: &Path, bytes_pe
 }
 
 fn has_free_space_for_pacing(directory: &Path) -> bool {
-    rustix::fs::statvfs(directory)
-        .is_ok_and(|stats| stats.f_bavail.saturating_mul(stats.f_frsize) >= PACING_FREE_DISK_BYTES_MIN)
+    crate::directory::available_bytes(directory).is_some_and(|bytes| bytes >= PACING_FREE_DISK_BYTES_MIN)
 }

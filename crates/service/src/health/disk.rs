@@ -32,15 +32,18 @@ const CAPACITY_TO_LOW_SPACE_RATIO: u64 = 20;
 
 /// The free space and capacity of a file system.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct DiskSpace {
-    pub(crate) available_bytes: u64,
-    pub(crate) capacity_bytes: u64,
+pub struct DiskSpace {
+    /// The space that an unprivileged process can still use.
+    pub available_bytes: u64,
+    /// The size of the file system.
+    pub capacity_bytes: u64,
 }
 
 impl DiskSpace {
     /// Reads the free space and capacity of a directory's file system. Returns `None` if no size is reported, as on
     /// some network file systems.
-    fn read(directory: &Path) -> Option<Self> {
+    #[must_use]
+    pub fn read(directory: &Path) -> Option<Self> {
         let statistics = rustix::fs::statvfs(directory).ok().filter(|statistics| statistics.f_blocks > 0)?;
         let bytes = |blocks: u64| blocks.saturating_mul(statistics.f_frsize);
         Some(Self { available_bytes: bytes(statistics.f_bavail), capacity_bytes: bytes(statistics.f_blocks) })
@@ -153,7 +156,11 @@ fn write_test_file(directory: &Path, synced_devices: &mut BTreeSet<u64>) -> io::
     Ok(())
 }
 
-fn create_unnamed_file(directory: &Path) -> io::Result<File> {
+/// Creates a file in `directory` that disappears when it is closed.
+///
+/// # Errors
+/// If the directory cannot be written.
+pub fn create_unnamed_file(directory: &Path) -> io::Result<File> {
     match rustix::fs::open(directory, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::WUSR) {
         // Fall back to creating and unlinking a named file, because some file systems, such as NFS, do not support
         // `O_TMPFILE`.

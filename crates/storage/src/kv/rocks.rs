@@ -112,6 +112,8 @@ struct RocksInner {
     snapshots: Snapshots,
     /// The next unused number for a `ledger-<n>/` database directory.
     next_database_number: AtomicU64,
+    /// The value of [`KvStore::overdue_compaction_bytes`] as of the last write.
+    overdue_compaction_bytes: AtomicU64,
     /// The locked data directory. This must be the last field, so that the lock is released only after the database is
     /// closed.
     directory: LockedDirectory,
@@ -145,6 +147,7 @@ struct LedgerDatabase {
     /// closing would flush the partial write to disk.
     has_incomplete_write: AtomicBool,
     compaction_rules: CompactionRules,
+    _compaction_space_limit: pacing::CompactionSpaceLimit,
 }
 
 impl RocksKv {
@@ -166,6 +169,7 @@ impl RocksKv {
             write_current_database_pointer(path, database_number)?;
         }
         directory.mark_initialised()?;
+        let overdue_compaction_bytes = AtomicU64::new(database.overdue_compaction_bytes());
         let inner = RocksInner {
             directory,
             options,
@@ -173,6 +177,7 @@ impl RocksKv {
             sticky_write_fault: StickyWriteFault::default(),
             snapshots,
             next_database_number: AtomicU64::new(database_number.saturating_add(1)),
+            overdue_compaction_bytes,
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -225,6 +230,7 @@ impl KvStore for RocksKv {
             changes.written_bytes,
             database.excess_level0_file_count(),
         );
+        self.inner.overdue_compaction_bytes.store(database.overdue_compaction_bytes(), Ordering::Relaxed);
         let outcome = changes.finish();
         // Clear the incomplete-write flag if the write succeeded, or if it failed because of corruption. RocksDB
         // flushes nothing after it detects corruption, so the database can then be closed safely for a repair.
@@ -308,6 +314,10 @@ impl KvStore for RocksKv {
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
         directory::disk_usage(self.inner.directory.path())
+    }
+
+    fn overdue_compaction_bytes(&self) -> u64 {
+        self.inner.overdue_compaction_bytes.load(Ordering::Relaxed)
     }
 
     fn disk_bytes_per_table(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
@@ -483,6 +493,7 @@ impl LedgerDatabase {
         database.set_db_write_buffer_size(options.write_buffers_total_bytes);
         database.set_max_background_jobs(options.background_thread_count);
         pacing::limit_writes(&mut database, &path, options.write_bytes_per_second);
+        let space_limit = pacing::CompactionSpaceLimit::install(&mut database, &path);
         database.set_keep_log_file_num(4);
         database.set_max_log_file_size(8 << 20);
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
@@ -494,8 +505,13 @@ impl LedgerDatabase {
         });
         let database = DB::open_cf_descriptors(&database, &path, families)
             .map_err(|error| StorageFault::from_rocks_open(error, &path))?;
-        let ledger_database =
-            Self { database: Some(database), path, has_incomplete_write: AtomicBool::new(false), compaction_rules };
+        let ledger_database = Self {
+            database: Some(database),
+            path,
+            has_incomplete_write: AtomicBool::new(false),
+            compaction_rules,
+            _compaction_space_limit: space_limit,
+        };
         if ledger_database
             .get_cf(ledger_database.column_family(Table::Meta), INCOMPLETE_WRITE_KEY)
             .map_err(ledger_database.fault_mapper("opening the ledger"))?

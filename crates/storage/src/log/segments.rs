@@ -1,6 +1,6 @@
 //! The log in plain files: a writer thread makes each group of queued batches durable with one write and one sync.
 //!
-//! The directory `segments` holds fixed-size files with ascending numbers, of which only the last is written. A group
+//! The directory `segments` holds preallocated files with ascending numbers, of which only the last is written. A group
 //! of batches is one frame, so it is atomic. The position of each entry is indexed in memory, and the index is rebuilt
 //! from the remaining segments when the log is opened. Each start of the process begins a new segment, whose header
 //! records where the previous segment ended; data after that point is never read again. Segments are removed oldest
@@ -62,7 +62,7 @@ const SECTOR_BYTES: usize = 512;
 #[derive(Debug, Clone, Copy)]
 pub struct LogOptions {
     /// The size of a segment file, in bytes. Disk space is allocated and freed in this unit. A write that exceeds this
-    /// size gets a larger segment of its own.
+    /// size gets a larger segment of its own. Segments are smaller on a nearly full disk.
     pub segment_bytes: usize,
     /// The maximum number of batches queued for the writer thread, which bounds memory use. A caller that finds the
     /// queue full waits for one sync.
@@ -333,11 +333,12 @@ impl SegmentWriter {
             Priority::Reduced.run(|| recovery::recover(&segments_directory, directory.is_uninitialised()))?;
         let (number, previous_end) = last.map_or((1, 0), |(number, end)| (number.saturating_add(1), end));
         let header = durable.next_segment_header(number, previous_end);
-        let active = ActiveSegment::create(&segments_directory, &header, options.segment_bytes, 0)?;
-        durable.add_segment(&header, active.path(), active.end_offset())?;
+        // Free the unused part of the last segment first, so that the log can be opened on a full disk.
         if let Some((last, end)) = last {
             file::truncate_finished_segment(&file::segment_path(&segments_directory, last), end)?;
         }
+        let active = ActiveSegment::create(&segments_directory, &header, options.segment_bytes, 0)?;
+        durable.add_segment(&header, active.path(), active.end_offset())?;
         directory.mark_initialised()?;
         let inner = Arc::new(SegmentLogInner {
             directory,
@@ -545,6 +546,17 @@ mod tests {
         }
         let metrics = shared.lock_durable_log().metrics;
         assert_eq!((metrics.batch_count, metrics.entry_count, metrics.sync_count), (50, 50, 1));
+    }
+
+    #[test]
+    fn a_full_disk_is_reported_and_leaves_the_log_usable() {
+        let root = tempfile::tempdir().unwrap();
+        let (mut writer, shared) = SegmentWriter::open(root.path(), b"test", small_segment_options()).unwrap();
+        let fault = writer.roll_segment(1 << 50).unwrap_err();
+        assert!(matches!(fault, StorageFault::DiskFull { .. } | StorageFault::Io { .. }), "{fault:?}");
+        drop((writer, shared));
+        let log = SegmentLog::open(root.path(), b"test", small_segment_options()).unwrap();
+        assert_eq!(log.index_bounds().unwrap(), None);
     }
 
     #[test]

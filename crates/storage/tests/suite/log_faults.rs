@@ -200,12 +200,3 @@ fn a_misnamed_segment_is_a_fault_but_an_equivalent_one_is_read() {
     // The substituted segment has valid frames and the same content, so the substitution cannot be detected.
     assert!(log.is_ok_and(|(entries, _)| entries.len() == 9));
 }
-
-#[test]
-fn a_full_disk_is_reported() {
-    let root = tempfile::tempdir().unwrap();
-    let options = LogOptions { segment_bytes: 1 << 50, ..LogOptions::default() };
-    let fault = SegmentLog::open(root.path(), b"cluster a, node 1", options).unwrap_err();
-    assert!(matches!(fault, StorageFault::DiskFull { .. } | StorageFault::Io { .. }), "{fault:?}");
-    assert_eq!(open(root.path()).unwrap().index_bounds().unwrap(), None);
-}

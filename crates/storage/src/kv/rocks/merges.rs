@@ -28,8 +28,10 @@ const HISTORY_TABLE_SORTED_RUNS_MAX: i32 = 36;
 /// The number of sorted runs at which RocksDB slows down writes. It exceeds the number of runs that accumulate during
 /// the largest compaction.
 const WRITE_SLOWDOWN_SORTED_RUNS: i32 = 100;
+/// The number of sorted runs at which a table's compaction is overdue.
+const OVERDUE_SORTED_RUNS: i32 = 2 * HISTORY_TABLE_SORTED_RUNS_MAX;
 const _: () = assert!(
-    2 * HISTORY_TABLE_SORTED_RUNS_MAX < WRITE_SLOWDOWN_SORTED_RUNS,
+    OVERDUE_SORTED_RUNS < WRITE_SLOWDOWN_SORTED_RUNS,
     "compaction begins long before flushes are slowed down"
 );
 /// The compaction option for a table whose rows expire: all runs are merged when the newer runs are twice as large as
@@ -46,14 +48,26 @@ impl LedgerDatabase {
     /// Returns the compaction backlog: the number of excess level-0 files in the table that is furthest behind.
     pub(super) fn excess_level0_file_count(&self) -> u64 {
         let surplus = |table| {
-            let files = self
-                .property_int_value_cf(self.column_family(table), rocksdb::properties::num_files_at_level(0))
-                .ok()??;
             let usual =
                 if is_history_table(table) { HISTORY_TABLE_SORTED_RUNS_MAX } else { UNSPENT_TABLE_SORTED_RUNS_MAX };
-            files.checked_sub(usual.unsigned_abs().into())
+            self.level0_file_count(table).saturating_sub(usual.unsigned_abs().into())
         };
-        Table::ALL.into_iter().filter_map(surplus).max().unwrap_or_default()
+        Table::ALL.into_iter().map(surplus).max().unwrap_or_default()
+    }
+
+    /// Returns the size of the largest table that must be compacted before RocksDB slows down writes.
+    pub(super) fn overdue_compaction_bytes(&self) -> u64 {
+        let is_overdue = |table: &Table| self.level0_file_count(*table) >= OVERDUE_SORTED_RUNS.unsigned_abs().into();
+        let bytes = |table| self.table_property(table, rocksdb::properties::LIVE_SST_FILES_SIZE);
+        Table::ALL.into_iter().filter(is_overdue).map(bytes).max().unwrap_or_default()
+    }
+
+    fn level0_file_count(&self, table: Table) -> u64 {
+        self.table_property(table, rocksdb::properties::num_files_at_level(0))
+    }
+
+    fn table_property(&self, table: Table, name: impl rocksdb::CStrLike) -> u64 {
+        self.property_int_value_cf(self.column_family(table), name).ok().flatten().unwrap_or_default()
     }
 }
 

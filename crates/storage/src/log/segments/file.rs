@@ -18,6 +18,7 @@ use rustix::{
     fs::{Advice, FallocateFlags, OFlags},
     io::Errno,
 };
+use seams::saturating;
 
 use super::frame;
 use crate::{
@@ -29,6 +30,8 @@ use crate::{
 /// plus the frame's offset.
 pub(super) const HEADER_MARKER: u64 = u64::from_be_bytes(*b"segment1");
 const EXTENSION: &str = "segment";
+/// The smallest ratio of free disk space to the size of a new segment. The rest stays available to the tables.
+const FREE_SPACE_PER_SEGMENT: usize = 8;
 /// The largest write buffer that is reused for the next write. A larger buffer is freed.
 const RETAINED_BUFFER_BYTES_MAX: usize = 4 << 20;
 
@@ -133,7 +136,11 @@ impl ActiveSegment {
         let to_fault = |error| StorageFault::from_io(error, "creating a log segment", &partial_path);
         let content = frame::encode_raw(HEADER_MARKER, &borsh::to_vec(header).expect("writing to a Vec cannot fail"));
         let required_bytes = (content.len() + frame_bytes + frame::ALIGNMENT).next_multiple_of(BLOCK_BYTES);
-        let capacity = segment_bytes.next_multiple_of(BLOCK_BYTES).max(required_bytes);
+        let available_bytes = directory::available_bytes(directory).map_or(usize::MAX, saturating::to_usize);
+        let capacity = segment_bytes
+            .min(available_bytes / FREE_SPACE_PER_SEGMENT)
+            .next_multiple_of(BLOCK_BYTES)
+            .max(required_bytes);
 
         let mut options = OpenOptions::new();
         options.create(true).truncate(true).write(true);
