@@ -4,6 +4,7 @@
 //! the rules were checked are in [`crate::check`].
 
 mod extension;
+mod probe;
 
 use std::io::{self, Read, Write};
 use std::sync::OnceLock;
@@ -25,6 +26,8 @@ use crate::terms::Terms;
 use extension::PolicyExtension;
 
 pub use crate::signature::{SIGNATURE_BYTES, Signature};
+#[doc(hidden)]
+pub use probe::time_probe;
 
 /// The transaction and index that created an output. Together with the contract they determine the [`OutputId`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]

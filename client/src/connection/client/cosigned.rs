@@ -5,10 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use injected_bugs::{InjectedBug, is_injected};
-use ledger::view::{LiveOutput, Place};
-use ledger::{
-    Allocation, AssetType, Contract, LogTime, Origin, Party, Quantity, Rejection, Sequence, TermsId, TransactionId,
-};
+use ledger::transaction::time_probe;
+use ledger::{LogTime, Party, Rejection, TransactionId};
 use proto::convert::TransactionStatus;
 use proto::{Problem, ProblemKind};
 use seams::{compiled_once, saturating};
@@ -16,10 +14,9 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Client;
 use crate::connection::lookups::CoalescedLookups;
-use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::context::Context;
 use crate::transaction::outcome::{Outcome, SignedSubmission, Unresolved};
-use crate::transaction::prepared::SignedTransaction;
+use crate::transaction::prepared::{Prepared, SignedTransaction};
 
 /// The initial polling interval, roughly the time that the other party needs on an idle ledger. The interval grows by
 /// 50% after each lookup.
@@ -121,21 +118,7 @@ impl Client {
     }
 }
 
-/// Builds a transaction that refunds a nonexistent allocation. It needs no signature and is always rejected.
 fn time_advancing_transaction(context: Context) -> Option<SignedTransaction> {
-    let zero_party = Party::from_bytes([0; 32]);
-    let contract = Contract::Allocation(Allocation {
-        terms: TermsId::from_bytes([0; 32]),
-        leg: 0,
-        asset: AssetType { issuer: zero_party, symbol: "TIME".parse().ok()? },
-        quantity: Quantity::new(1),
-        payer: zero_party,
-        return_to: zero_party,
-        expires_at: context.valid_until,
-    });
-    let origin = Origin { transaction: TransactionId::from_bytes([0; 32]), index: 0 };
-    let place = Place { sequence: Sequence::default(), index: 0 };
-    let mut transaction = TransactionBuilder::new(context);
-    transaction.expire(&LiveOutput { id: origin.output_id(&contract), origin, place, contract });
-    transaction.into_prepared().ok()?.finish().ok()
+    let body = time_probe(context.identity, context.valid_until, context.nonce);
+    Prepared::validate_body(body, &context.identity, &context.limits).ok()?.finish().ok()
 }
