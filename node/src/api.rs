@@ -40,11 +40,12 @@ mod fair_semaphore;
 mod visible;
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use injected_bugs::{InjectedBug, is_injected};
 use ledger::check::LedgerIdentity;
 use proto::wire::admin_client::AdminClient;
 use proto::{Problem, ProblemKind, wire};
@@ -142,7 +143,7 @@ struct ApiInner {
     replica: OnceLock<Replica>,
     integrity_tracker: OnceLock<IntegrityTracker>,
     is_forming_cluster: AtomicBool,
-    is_stopping: AtomicBool,
+    is_stopping: watch::Sender<bool>,
     process_health: ProcessHealth,
     current_outage: watch::Sender<Option<Outage>>,
     lag_detector: Mutex<LagDetector>,
@@ -184,7 +185,7 @@ impl Api {
             replica: OnceLock::new(),
             integrity_tracker: OnceLock::new(),
             is_forming_cluster: AtomicBool::new(false),
-            is_stopping: AtomicBool::new(false),
+            is_stopping: watch::Sender::new(false),
             decoded_batch_cache: DecodedBatchCache::default(),
             batch_feed: BatchFeedHandle::default(),
             verified_credentials: VerifiedCredentials::default(),
@@ -219,14 +220,31 @@ impl Api {
         assert!(self.0.member_status_source.set(source).is_ok(), "the member status source is set only once");
     }
 
-    /// Marks the node as stopping, so that new requests are refused.
-    pub fn mark_stopping(&self) {
-        self.0.is_stopping.store(true, Ordering::Release);
+    /// Refuses new submissions, ends the requests that wait for the cluster, and shuts the replica down.
+    pub async fn stop(&self) {
+        self.0.is_stopping.send_replace(true);
+        if let Ok(replica) = self.replica() {
+            replica.shutdown().await;
+        }
     }
 
     /// Whether the node is stopping.
     pub fn is_stopping(&self) -> bool {
-        self.0.is_stopping.load(Ordering::Acquire)
+        *self.0.is_stopping.borrow()
+    }
+
+    /// Waits for `request`, unless the node is stopping. The client then retries on another node, instead of waiting
+    /// for a replica that applies nothing more.
+    async fn unless_stopping<T>(&self, request: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
+        let mut is_stopping = self.0.is_stopping.subscribe();
+        // Cancelling the request is safe, because only waits that change nothing are passed here.
+        tokio::select! {
+            biased;
+            response = request => response,
+            _ = is_stopping.wait_for(|is_stopping| *is_stopping), if !is_injected(InjectedBug::StoppingNodeHoldsReads) => {
+                Err(stopping_problem())
+            }
+        }
     }
 
     /// Returns the node's identity, addresses and startup options, which are known before its replica starts.
@@ -349,4 +367,8 @@ impl Api {
         }
         Ok(status)
     }
+}
+
+fn stopping_problem() -> Problem {
+    Problem::new(ProblemKind::ShuttingDown, "this node is stopping")
 }

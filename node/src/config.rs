@@ -146,8 +146,8 @@ service::settings! {
         /// Threads for parallel work [default: one per core]
         #[arg(long, env = "SERIATIM_COMPUTE_THREADS", value_name = "COUNT")]
         compute_threads: usize,
-        /// Today's date in UTC, to confirm that the clock is right. Required in a single-voter cluster if the clock is
-        /// more than 28 days past the last batch [default: refuse transactions in that case]
+        /// Today's date in UTC, to confirm that the clock is right. The node then follows a clock step that its peers
+        /// are ignoring. A single voter needs it if the clock is more than 28 days past the last batch [default: none]
         #[arg(long, env = "SERIATIM_ACCEPT_CLOCK", value_name = "YYYY-MM-DD")]
         accept_clock: String,
         /// Assume that the ledger has governors. A joining node then never trusts state from a single member, even if
@@ -282,8 +282,8 @@ pub struct NodeConfig {
     pub compute_threads: usize,
     /// The number of threads for incoming connections, besides the caller's runtime, which runs Raft.
     pub server_threads: usize,
-    /// The date from `--accept-clock`, as Unix milliseconds at midnight UTC. A single-voter cluster accepts a clock
-    /// jump to this date.
+    /// The date from `--accept-clock`, as Unix milliseconds at midnight UTC. A node that starts on this date
+    /// trusts its clock.
     pub confirmed_date_unix_ms: Option<u64>,
     /// Whether the node assumes that the ledger has governors, as set by `--governed`.
     pub expects_governed_ledger: bool,

@@ -40,6 +40,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use validator::{PolicyValidationCost, ValidatorPool};
 
 use crate::clocks::ClusterClocks;
+use crate::disk_reserve::DiskReserve;
 use crate::restore_guard::RestoreConflictGuard;
 use crate::round_trips::RoundTrips;
 use crate::transaction_metrics::TransactionMetrics;
@@ -213,6 +214,8 @@ pub struct GatewayDependencies {
     pub compute: Arc<dyn Compute>,
     /// The source of log time, used on the leader.
     pub clocks: Arc<ClusterClocks>,
+    /// Tells whether the leader has room for a bundle.
+    pub disk_reserve: Arc<DiskReserve>,
     /// Watches the newest head.
     pub newest_head: watch::Receiver<Head>,
     /// Watches the number of attestations.

@@ -7,7 +7,7 @@
 //! [`successor`] module checks the voters first, because a failed transfer pauses commits until the next election.
 //!
 //! Every voter records failed leadership transfers ([`history`]), so the back-off for a failed target survives a change
-//! of leader.
+//! of leader. docs/decisions/0025-leadership-rules.md lists all rules.
 
 mod decision;
 mod trial;
@@ -31,15 +31,14 @@ pub(crate) use self::trial::{
     STALL_DIAGNOSIS_PREFIX, StallDiagnosisRequest, TRIAL_DATA_PREFIX, respond_to_stall_diagnosis,
 };
 use crate::connectivity::Connectivity;
+use crate::disk_reserve::DiskReserve;
 use crate::gateway::DeliveryTracker;
 use crate::heads::HeadExchange;
 use crate::network::LinkActivity;
 use crate::peers::Peers;
 
-/// The longest time that a stopping leader spends on its handover.
-pub(crate) const SHUTDOWN_HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
-const NO_SUCCESSOR_MESSAGE: &str = "no other voter is reachable, up to date and free of corruption. Check `seriatim admin status`, or \
-     choose a node with `seriatim admin transfer-leader`";
+const NO_SUCCESSOR_MESSAGE: &str = "no other voter is reachable, up to date and fit to lead. Check `seriatim admin \
+     status`, or choose a node with `seriatim admin transfer-leader`";
 
 /// A node's state for leadership transfers, with the replica components that are consulted to decide whether the node
 /// can lead.
@@ -52,6 +51,7 @@ pub(crate) struct Leadership {
     pub(crate) link_activity: LinkActivity,
     /// Whether this node has unresolved corruption.
     pub(crate) has_corruption: Box<dyn Fn() -> bool + Send + Sync>,
+    pub(crate) disk_reserve: Arc<DiskReserve>,
     pub(crate) preferred_leaders: Vec<NodeId>,
     pub(crate) failed_transfers: FailedLeadershipTransfers,
     pub(crate) demotion: Demotion,
@@ -66,6 +66,8 @@ pub(crate) enum HandoverReason {
     Corruption,
     /// The leader is about to stop for a repair.
     Repair,
+    /// The leader's disk is below its reserve.
+    DiskFull,
     Removal,
     Shutdown,
 }
@@ -75,6 +77,7 @@ impl HandoverReason {
         match self {
             Self::PreferredLeader(_) => "to a preferred leader",
             Self::Corruption | Self::Repair => "because this node has corrupt data",
+            Self::DiskFull => "because this node's disk is nearly full",
             Self::Removal => "because this node is being removed",
             Self::Shutdown => "because this node is stopping",
         }
@@ -83,13 +86,9 @@ impl HandoverReason {
 
 /// Runs the background tasks that manage leadership. Never returns.
 pub(crate) async fn run_background_tasks(leadership: OpaqueArc<Leadership>) {
-    let (history, demotion) = (
-        leadership.failed_transfers.record_transfers(&leadership),
-        leadership.demotion.run_recovery_checks(&leadership),
-    );
     futures::future::join4(
-        history,
-        demotion,
+        leadership.failed_transfers.record_transfers(&leadership.sequencer),
+        leadership.demotion.run_recovery_checks(&leadership),
         Box::pin(monitor::monitor_leader_progress(&leadership)),
         preference::enforce_leader_preference(&leadership),
     )
@@ -109,10 +108,11 @@ pub(crate) async fn hand_over(leadership: &Leadership, reason: HandoverReason) -
     let chosen_successor = successor::choose_successor(leadership, reason).await;
     let node = chosen_successor.ok_or_else(|| MemberFault::Refused(NO_SUCCESSOR_MESSAGE.to_owned()))?;
     tracing::info!(node, "transferring leadership {}", reason.description());
-    // Apply an outer timeout too, because an uncommitted membership change can keep the transfer from starting.
-    let time_limit = transfer_timeout(leadership);
-    let transfer = timeout(time_limit * 2, sequencer.transfer_leader(node, time_limit)).await;
-    transfer.unwrap_or(Err(MemberFault::InProgress)).map(drop)
+    sequencer.resign(status.term, node).await;
+    let mut leader_changes = sequencer.watch_leadership();
+    let takeover = leader_changes.wait_for(|now| now.leader.is_some_and(|leader| leader != status.id));
+    let has_successor = timeout(transfer_timeout(leadership), takeover).await.is_ok_and(|changed| changed.is_ok());
+    if has_successor { Ok(()) } else { Err(MemberFault::OutcomeUnknown(format!("node {node} has not taken over yet"))) }
 }
 
 /// Returns how long a bundle or log entry may stay pending before the leader is considered stalled. The timeout is two

@@ -12,6 +12,7 @@ pub mod handshake;
 pub mod peers;
 pub mod round_trips;
 pub mod clocks;
+pub mod disk_reserve;
 pub mod gateway;
 pub mod heads;
 pub mod restore_guard;

@@ -8,7 +8,9 @@ use bytes::Bytes;
 use seams::Method;
 use sequencer::NodeId;
 
+use crate::clocks::CLOCK_STEP_QUERY_PREFIX;
 use crate::connectivity::{self, ConnectivityRequest};
+use crate::disk_reserve::DISK_SURVEY_PREFIX;
 use crate::integrity::{RepairPeerRequest, SURVEY};
 use crate::leadership::{LEADERSHIP_OFFER_PREFIX, STALL_DIAGNOSIS_PREFIX, StallDiagnosisRequest, TRIAL_DATA_PREFIX};
 use crate::network::TrafficClass;
@@ -32,6 +34,10 @@ pub(crate) enum PeerRequest {
     GovernanceQuery,
     /// Asks for the nodes of this cluster, and of the clusters from whose backups it was restored.
     RestoreLineageQuery,
+    /// Asks whether this node is ignoring a step of its clock.
+    ClockStepQuery,
+    /// Asks whether this node is below its disk reserve. The payload is whether the sender is.
+    DiskSurvey(Option<bool>),
     /// Checks that a member responds.
     Probe,
     /// Asks which members this node can reach, or asks it to relay a call.
@@ -66,6 +72,7 @@ impl PeerRequest {
             Method::Status if Peers::has_envelope(message) => Self::decode_prefixed(&strip_envelope(message.clone())),
             Method::Status if message == GOVERNANCE_QUERY_MESSAGE => Self::GovernanceQuery,
             Method::Status if LINEAGE_QUERY_PREFIX.matches(message) => Self::RestoreLineageQuery,
+            Method::Status if CLOCK_STEP_QUERY_PREFIX.matches(message) => Self::ClockStepQuery,
             Method::Status => Self::Handshake,
         }
     }
@@ -83,6 +90,8 @@ impl PeerRequest {
             Self::StallDiagnosis(STALL_DIAGNOSIS_PREFIX.decode(body))
         } else if TRIAL_DATA_PREFIX.matches(body) {
             Self::ReplicationTrialData
+        } else if DISK_SURVEY_PREFIX.matches(body) {
+            Self::DiskSurvey(DISK_SURVEY_PREFIX.decode(body))
         } else if REMOVAL_INQUIRY.matches(body) {
             Self::RemovalEvidenceQuery(REMOVAL_INQUIRY.decode(body))
         } else {
@@ -100,6 +109,7 @@ impl PeerRequest {
                 | Self::Handshake
                 | Self::GovernanceQuery
                 | Self::RestoreLineageQuery
+                | Self::ClockStepQuery
         )
     }
 
@@ -151,10 +161,12 @@ mod tests {
     }
 
     #[test]
-    fn governance_and_lineage_queries_need_no_envelope() {
-        for (body, expected) in
-            [(b"\xffgoverned?\x01".as_slice(), "GovernanceQuery"), (b"\xfflineage?\x01", "RestoreLineageQuery")]
-        {
+    fn queries_from_outside_the_cluster_need_no_envelope() {
+        for (body, expected) in [
+            (b"\xffgoverned?\x01".as_slice(), "GovernanceQuery"),
+            (b"\xfflineage?\x01", "RestoreLineageQuery"),
+            (b"\xffclock?\xff\x01", "ClockStepQuery"),
+        ] {
             let request = PeerRequest::decode(Method::Status, &Bytes::from_static(body));
             assert_eq!((format!("{request:?}").as_str(), request.needs_envelope()), (expected, false));
         }

@@ -4,6 +4,7 @@ mod start;
 mod registration;
 mod dispatch;
 mod reads;
+mod reclaim;
 mod stop;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use validator::{CertificateAvailability, ValidatorPool, ValidatorService};
 
 use crate::clocks::{ClockJump, ClusterClocks};
 use crate::connectivity::Connectivity;
+use crate::disk_reserve::DiskReserve;
 use crate::gateway::{self, Gateway, GatewayDependencies};
 use crate::heads::{HeadDivergence, HeadExchange};
 use crate::integrity::IntegrityTracker;
@@ -134,7 +136,7 @@ impl Replica {
     /// Returns how far this node's clock has jumped ahead of log time, if the node is the only voter and has stopped
     /// sequencing for that reason.
     pub fn clock_jump(&self) -> Option<ClockJump> {
-        self.clocks().next_log_time(&self.0.dependencies.newest_head.borrow()).err()
+        self.clocks().next_log_time().err()
     }
 
     /// Returns the gateway, which accepts clients' submissions.
@@ -160,6 +162,10 @@ impl Replica {
     /// Returns the component that compares this node's clock with the other nodes' clocks.
     pub fn clocks(&self) -> &ClusterClocks {
         &self.0.dependencies.clocks
+    }
+
+    pub(crate) fn disk_reserve(&self) -> &DiskReserve {
+        &self.0.dependencies.disk_reserve
     }
 
     /// Returns the thread pool on which blocking reads must run.
@@ -190,8 +196,8 @@ impl Replica {
     /// for a Raft snapshot.
     ///
     /// # Errors
-    /// The outer error means that the node has no state to snapshot. The inner error means that taking the snapshot
-    /// failed.
+    /// The outer error means that the node has no state to snapshot, or no room for it. The inner error means that
+    /// taking the snapshot failed.
     #[compiled_once]
     pub async fn snapshot(&self) -> Result<Result<(Arc<dyn SnapshotSource>, Head), StateFault>, String> {
         let state = Arc::clone(self.state());
@@ -199,6 +205,9 @@ impl Replica {
         // restarting.
         if state.applied_raft_position().is_none() {
             return Err("this node has not applied an entry yet".to_owned());
+        }
+        if !self.disk_reserve().has_room_for_flush() {
+            return Err("this node's disk has no room for a snapshot: free some space, or use another node".to_owned());
         }
         let integrity = self.0.integrity.clone();
         let verified_snapshot = move || {

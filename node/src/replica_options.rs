@@ -45,8 +45,7 @@ pub struct ReplicaOptions {
     pub inline_entry_bytes_max: usize,
     /// The newest protocol version that the replica supports.
     pub newest_supported_protocol: Protocol,
-    /// The date to which the operator allows the clock of a single-voter cluster to jump, as the start of that day in
-    /// Unix milliseconds.
+    /// The date to which the operator allows the clock to have jumped, as the start of that day in Unix milliseconds.
     pub allowed_clock_jump_date_ms: Option<u64>,
     /// The hash of a state that the operator accepts when no two members can co-sign it.
     pub accepted_state_hash: Option<Hash>,

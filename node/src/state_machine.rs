@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use injected_bugs::{InjectedBug, is_injected};
+use ledger::entry::{LogEntry, LogPayload};
 use ledger::parallel::{Parallel, Serial};
+use ledger::protocol::Protocol;
 use ledger::{Head, Party};
 use seams::priority::Priority;
 use seams::stages::Stage;
@@ -27,6 +29,7 @@ use tokio::time::Instant;
 use validator::check::ParallelCompute;
 
 use self::lookahead::Lookahead;
+use crate::disk_reserve::DiskReserve;
 use crate::peers::AppliedCluster;
 use crate::transaction_metrics::TransactionMetrics;
 
@@ -51,6 +54,7 @@ pub struct LedgerMachine {
     /// The index after the last entry that this process has applied.
     next_apply_index: AtomicU64,
     metrics: Arc<TransactionMetrics>,
+    disk_reserve: Arc<DiskReserve>,
 }
 
 #[derive(Debug)]
@@ -139,6 +143,7 @@ impl LedgerMachine {
         observer: Arc<dyn ApplyObserver>,
         entropy: Arc<dyn Entropy>,
         metrics: Arc<TransactionMetrics>,
+        disk_reserve: Arc<DiskReserve>,
         inline_bytes_max: usize,
     ) -> Result<Self, MachineFault> {
         let membership = decode_applied_position(state.applied_raft_position())?
@@ -163,6 +168,7 @@ impl LedgerMachine {
             lookahead,
             next_apply_index: AtomicU64::new(0),
             metrics,
+            disk_reserve,
         })
     }
 
@@ -443,6 +449,11 @@ impl Machine for LedgerMachine {
 
     fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault> {
         Stage::Apply.measure(|| self.apply_all(&entries))
+    }
+
+    fn has_room_for(&self, entry: &Bytes) -> bool {
+        let is_bundle = |entry: LogEntry| matches!(entry.payload, LogPayload::Bundle(_));
+        !self.disk_reserve.is_below_floor() || !LogEntry::decode(entry, Protocol::NEWEST).is_ok_and(is_bundle)
     }
 
     fn on_append(&self, index: u64, entry: &Bytes) {

@@ -16,8 +16,8 @@
 //!
 //! Reading order: [`machine`] (the state machine's interface), `config` (openraft with our types), `encoding`,
 //! `log_store`, `state_machine`, `network` and `snapshot_transfer` (the four adapters), `compaction` and `transfers`,
-//! `elections` and `contact` (when a node campaigns, and when a leader sends), [`sequencer`], `progress`, [`offer`],
-//! [`succession`].
+//! `elections`, `election_switch` and `contact` (when a node campaigns, and when a leader sends), [`sequencer`],
+//! `progress`, [`offer`], [`succession`].
 
 pub mod fault;
 pub mod machine;
@@ -33,6 +33,7 @@ mod config;
 #[cfg(test)]
 mod conformance;
 mod contact;
+mod election_switch;
 mod elections;
 mod encoding;
 mod log_store;
@@ -48,6 +49,7 @@ mod transfers;
 mod durability;
 
 pub use alignment::align_log_with_state_machine;
+pub use elections::LEADERSHIP_BACKOFF_MAX;
 pub use encoding::{fuzz_decoders, message_sender};
 pub use fault::{FatalFault, InitializeFault, MemberFault, ProposeFault, ReadFault, StartFault};
 pub use log_store::LogExtent;

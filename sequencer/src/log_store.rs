@@ -17,16 +17,18 @@ use std::io;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use openraft::EntryPayload;
 use seams::Compute;
 use seams::sync::Mutex;
 use storage::{LogBatch, LogEngine, MetaKey, StorageFault};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use self::cache::EntryCache;
 pub(crate) use self::reader::LogStoreReader;
 use self::sync_times::SyncTimes;
 use self::writer::PendingWrite;
-use crate::config::{LogId, Vote};
+use crate::config::{LogId, ProposalPayload, RaftEntry, Vote};
 use crate::elections::ElectionBackoff;
 use crate::encoding::{self, DecodeError, EncodedForm};
 use crate::fault::FatalFaultLatch;
@@ -51,7 +53,7 @@ pub(crate) struct LogStoreInner {
     append_bytes_max: usize,
     cache_bytes_max: usize,
     log_bytes_max: u64,
-    state: Mutex<LogStoreState>,
+    state: Arc<Mutex<LogStoreState>>,
     /// Publishes the total size of the log's unpurged entries, which triggers compaction.
     retained_bytes: watch::Sender<u64>,
     /// The election back-off, which is updated whenever a vote or a commit is stored.
@@ -122,6 +124,17 @@ impl LogStoreInner {
         self.state().sync_times.sustained_sync_time()
     }
 
+    pub(crate) fn latest_sync_time(&self, age_max: Duration) -> Duration {
+        self.state().sync_times.latest_sync_time(age_max)
+    }
+
+    pub(crate) fn has_room_for(&self, entries: &[RaftEntry]) -> bool {
+        entries.iter().all(|entry| match &entry.payload {
+            EntryPayload::Normal(ProposalPayload(bytes)) => self.machine.has_room_for(bytes),
+            EntryPayload::Blank | EntryPayload::Membership(_) => true,
+        })
+    }
+
     /// Estimates the total size of the uncommitted entries, without reading from disk.
     pub(crate) fn uncommitted_bytes(&self) -> u64 {
         let state = self.state();
@@ -138,17 +151,26 @@ impl LogStoreInner {
     /// Writes the commit index to disk now, instead of with the next append. The write is queued after the entries that
     /// it covers.
     pub(crate) async fn write_commit_index(&self) -> Result<(), StorageFault> {
+        let queued_at = Instant::now();
         let sync_completion = {
-            let state = self.state();
+            let mut state = self.state();
             // Skip a commit index that is outside the log. After a snapshot is installed, the index can be ahead of the
             // log.
             let committed =
                 state.last_committed.filter(|id| (state.begin_index()..state.end_index()).contains(&id.index));
             let Some(committed) = committed else { return Ok(()) };
+            state.sync_times.begin(queued_at);
             // Queue the write while holding the lock, so that it cannot overwrite a newer commit index.
             self.engine.append(LogBatch::new().put_meta(MetaKey::LastCommittedEntry, encoding::encode(&committed)))
         };
-        sync_completion.await
+        // Record the sync in a separate task, because the caller may stop waiting.
+        let state = Arc::clone(&self.state);
+        let recording = seams::tasks::spawn(async move {
+            let outcome = sync_completion.await;
+            state.lock().sync_times.record(queued_at);
+            outcome
+        });
+        recording.await.unwrap_or(Err(StorageFault::EngineClosed))
     }
 
     /// Subscribes to the log's size in bytes. Subscribers are notified only while the size exceeds `log_bytes_max`.
@@ -184,7 +206,7 @@ pub(crate) fn open(
         append_bytes_max: options.append_bytes_max,
         cache_bytes_max: options.cache_bytes_max,
         log_bytes_max: options.log_bytes_max,
-        state: Mutex::new(state),
+        state: Arc::new(Mutex::new(state)),
         retained_bytes: watch::Sender::new(0),
         election_backoff: Arc::new(ElectionBackoff::new(options)),
     });
@@ -262,6 +284,10 @@ fn load_state(engine: &dyn LogEngine) -> Result<LogStoreState, StartFault> {
             committed_index: committed.index,
             end_index: state.end_index(),
         });
+    }
+    if let Some(vote) = &mut state.vote {
+        // Only an elected leader appends entries.
+        vote.committed |= state.last_log_id.is_some_and(|id| id.leader_id == vote.leader_id && id.index > 0);
     }
     state.cache.reset(state.end_index());
     Ok(state)

@@ -78,6 +78,12 @@ pub trait Machine: Send + Sync + Debug + 'static {
     /// runs on the async runtime, so it must not block.
     fn on_append(&self, _index: u64, _entry: &Bytes) {}
 
+    /// Whether this node has the disk space to store and apply an entry. A follower refuses the entry otherwise, and the
+    /// leader sends it again later. This method must not block.
+    fn has_room_for(&self, _entry: &Bytes) -> bool {
+        true
+    }
+
     /// Applies one entry inline, if that does not block and costs no more than waking another thread. Otherwise changes
     /// nothing and returns `None`, and the caller uses [`Machine::apply`].
     ///

@@ -233,7 +233,7 @@ impl Sequencer {
     }
 
     /// Whether a voter has responded to this leader within `time`.
-    pub(crate) fn has_responded_within(&self, id: NodeId, time: Duration) -> bool {
+    pub fn has_responded_within(&self, id: NodeId, time: Duration) -> bool {
         if id == self.id()
             || self.follower_contact().last_response(id).is_some_and(|it| it.received_at.elapsed() <= time)
         {

@@ -34,6 +34,23 @@ impl Sequencer {
         self.log().sustained_sync_time()
     }
 
+    /// Returns how long the latest log sync took, or zero if it ended more than `age_max` ago. A sync that
+    /// [`Self::persist_commit_index`] is still waiting for counts with the time that it has taken so far.
+    pub fn latest_log_sync_time(&self, age_max: Duration) -> Duration {
+        self.log().latest_sync_time(age_max)
+    }
+
+    /// Prevents this node from campaigning and from accepting a leadership transfer, because it is about to stop. It
+    /// still votes and stores entries.
+    pub fn stop_campaigning(&self) {
+        self.log().election_backoff.mark_stopping();
+    }
+
+    /// Whether [`Self::stop_campaigning`] has been called.
+    pub fn has_stopped_campaigning(&self) -> bool {
+        self.log().election_backoff.is_stopping()
+    }
+
     /// Sets whether this node campaigns only as a last resort, after no other node has won for several election
     /// timeouts.
     pub fn set_last_resort_candidate(&self, is_last_resort: bool) {

@@ -25,6 +25,7 @@ use crate::NodeId;
 use crate::compaction::Compaction;
 use crate::config::{ApplyResponse, ProposalPayload, RaftMetrics, RaftNode, TaskGroupRuntime, TypeConfig, raft_config};
 use crate::contact::{FollowerContact, HeartbeatTask};
+use crate::election_switch;
 use crate::encoding;
 use crate::fault::{FatalFault, FatalFaultLatch, InitializeFault, ProposeFault, StartFault};
 use crate::log_store;
@@ -162,7 +163,7 @@ impl Sequencer {
             options: Arc::clone(&options),
         };
         drop(seams::tasks::spawn(compaction.run()));
-        Ok(Sequencer(OpaqueArc::new(SequencerInner {
+        let sequencer = Sequencer(OpaqueArc::new(SequencerInner {
             transport,
             snapshot_receiver: SnapshotReceiver::new(raft.clone(), state_machine.clone(), &options),
             raft,
@@ -179,7 +180,9 @@ impl Sequencer {
             membership_change_lock: Mutex::new(()),
             next_rng_seed: AtomicU64::new(next_u64(&*entropy)),
             options,
-        })))
+        }));
+        drop(seams::tasks::spawn(election_switch::run(sequencer.clone())));
+        Ok(sequencer)
     }
 
     /// Waits until [`Self::status`] reports the membership stored on disk. Immediately after startup, the status lists
@@ -285,6 +288,7 @@ impl Sequencer {
     }
 
     pub(crate) fn publish_leadership_transfer(&self, target: NodeId) {
+        self.0.log.election_backoff.record_transfer(target);
         self.0.leadership_transfer_target.send_replace(Some(target));
     }
 
@@ -381,8 +385,13 @@ impl Sequencer {
     /// Whether a message from a leader has arrived within this time.
     #[must_use]
     pub fn has_leader_contact_within(&self, time: Duration) -> bool {
+        self.leader_silence() <= time
+    }
+
+    /// Returns the time since the last message from a leader, or [`Duration::MAX`] if none has arrived.
+    pub(crate) fn leader_silence(&self) -> Duration {
         let contact = self.0.raft.metrics().borrow_watched().last_leader_contact;
-        contact.is_some_and(|at| openraft::Instant::elapsed(&*at) <= time)
+        contact.map_or(Duration::MAX, |at| openraft::Instant::elapsed(&*at))
     }
 
     /// Whether this node leads, and `member` has not responded for an election timeout.
@@ -428,7 +437,7 @@ impl Sequencer {
     async fn serve(&self, method: Method, body: Bytes) -> Result<Bytes, CallError> {
         let raft = &self.0.raft;
         match method {
-            Method::RaftAppend => serve::handle_append(raft, body).await,
+            Method::RaftAppend => serve::handle_append(raft, &self.0.log, body).await,
             Method::RaftVote => serve::handle_vote(raft, &self.0.log.election_backoff, body).await,
             Method::RaftTransferLeader => serve::handle_transfer_leader(self, body).await,
             Method::RaftSnapshotChunk => self.0.snapshot_receiver.handle_request(body).await,
@@ -462,7 +471,7 @@ impl Service for Sequencer {
         let seed = self.0.next_rng_seed.fetch_add(1, Ordering::Relaxed);
         drop(seams::tasks::spawn(with_rng_seed(
             seed,
-            serve::handle_append_stream(self.0.raft.clone(), Arc::clone(&self.0.log.election_backoff), duplex),
+            serve::handle_append_stream(self.0.raft.clone(), Arc::clone(&self.0.log), duplex),
         )));
     }
 }

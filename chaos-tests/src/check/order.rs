@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ledger::check::LedgerIdentity;
+use ledger::transaction::{ReceivedTransaction, time_probe};
 use ledger::{Limits, OutcomeRecord, Sequence, TransactionId};
 
 use super::replay::LogReplay;
@@ -33,7 +35,7 @@ pub fn check_with_model(
 ) -> Option<LogReplay> {
     let model = replay(start, batches, operations, limits, findings)?;
     check_acknowledgements(&model, operations, findings);
-    check_authority(&model, operations, findings);
+    check_authority(&model, batches, operations, findings);
     check_real_time(&model, operations, findings);
     Some(model)
 }
@@ -162,9 +164,15 @@ pub fn find_contradiction(reported: &ReportedOutcome, logged: &OutcomeRecord) ->
     }
 }
 
-/// Checks that no refused transaction is in the log, and that every transaction in the log was submitted by a client.
-fn check_authority(model: &LogReplay, operations: &[Operation], findings: &mut CheckResults) {
-    let mut submitted = 0;
+/// Checks that no refused transaction is in the log, and that every transaction in the log was submitted by a client or
+/// is a leader's time probe.
+fn check_authority(model: &LogReplay, batches: &[OrderedBatch], operations: &[Operation], findings: &mut CheckResults) {
+    let is_probe = |received: &&ReceivedTransaction| {
+        let body = &received.transaction().body;
+        let identity = LedgerIdentity { cluster: body.cluster, group: body.group };
+        body.nonce == 0 && *body == time_probe(identity, body.valid_until, 0)
+    };
+    let mut submitted = batches.iter().flat_map(|batch| &batch.transactions).filter(is_probe).count();
     for operation in operations {
         let ClientCall::Submission { ids, responses, .. } = &operation.call else { continue };
         for (id, response) in ids.iter().zip(responses) {

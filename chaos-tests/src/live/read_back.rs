@@ -6,8 +6,10 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use client::{Client, Consistency, Watch};
 use futures::StreamExt;
+use ledger::check::LedgerIdentity;
 use ledger::entry::ConfigurationChange;
-use ledger::{Head, OutcomeRecord, Party, transaction::ReceivedTransaction};
+use ledger::transaction::{ReceivedTransaction, Transaction, time_probe};
+use ledger::{Head, LogTime, OutcomeRecord, Party};
 use seams::{Clock, SystemClock};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,6 +22,8 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum clock skew of a majority of the nodes, in milliseconds. A single node's clock may be further off.
 pub(super) const CLOCK_SKEW_MS_MAX: u64 = 10_000;
+/// How far the expiry of a leader's time probe can be from its log time.
+const PROBE_EXPIRY_SECONDS_MAX: u64 = 10;
 /// Number of receipts to verify per node.
 const RECEIPTS_PER_NODE: usize = 12;
 /// The maximum number of transaction ids listed in a violation message.
@@ -95,6 +99,16 @@ pub(super) async fn fetch_configuration_change(
     Ok(record.context("the evidence stream ended")??.change)
 }
 
+/// Returns the transaction of a record, if it is one with which a leader advances log time while the disks are full.
+fn leader_time_probe(head: &Head, record: &OutcomeRecord) -> Option<ReceivedTransaction> {
+    let identity = LedgerIdentity { cluster: head.cluster, group: head.group };
+    let second = record.log_time.unix_millis() / 1_000;
+    let body = (second.saturating_sub(PROBE_EXPIRY_SECONDS_MAX)..=second + PROBE_EXPIRY_SECONDS_MAX)
+        .map(|second| time_probe(identity, LogTime::from_unix_millis(second * 1_000), 0))
+        .find(|body| body.id() == record.transaction)?;
+    Some(ReceivedTransaction::encode(Transaction { body, signatures: Vec::new() }).0)
+}
+
 /// Combines the reported outcomes with the transactions from the journal, because nodes report only outcomes.
 pub(super) fn attach_transactions(
     reported: &[ReportedBatch],
@@ -111,9 +125,9 @@ pub(super) fn attach_transactions(
     for (head, records, change) in reported {
         let mut transactions = Vec::with_capacity(records.len());
         for record in records {
-            let Some(transaction) =
-                submitted.get(&record.transaction).and_then(|bytes| ReceivedTransaction::decode(bytes).ok())
-            else {
+            let transaction =
+                submitted.get(&record.transaction).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+            let Some(transaction) = transaction.or_else(|| leader_time_probe(head, record)) else {
                 let message = format!("{} is in the log, but no client submitted it", record.transaction);
                 findings.record_violation(Property::Authority, message);
                 return None;

@@ -20,6 +20,8 @@ pub struct NodeClock {
     world: Simulation,
     drift_per_mille: i64,
     offset_millis: AtomicI64,
+    /// The error of the time server that all machines share.
+    shared_step_millis: AtomicI64,
     unix_millis_min: u64,
 }
 
@@ -33,18 +35,28 @@ impl NodeClock {
             drawn.saturating_sub(i64::try_from(range).unwrap_or_default())
         };
         let (offset, drift) = (random_signed(skew), random_signed(10));
-        Self { world: world.clone(), drift_per_mille: drift, offset_millis: AtomicI64::new(offset), unix_millis_min: 0 }
+        Self { drift_per_mille: drift, offset_millis: AtomicI64::new(offset), ..Self::exact(world) }
     }
 
     /// A clock without offset or drift.
     #[must_use]
     pub fn exact(world: &Simulation) -> Self {
-        Self { world: world.clone(), drift_per_mille: 0, offset_millis: AtomicI64::new(0), unix_millis_min: 0 }
+        Self {
+            world: world.clone(),
+            drift_per_mille: 0,
+            offset_millis: AtomicI64::new(0),
+            shared_step_millis: AtomicI64::new(0),
+            unix_millis_min: 0,
+        }
     }
 
     /// Makes the clock report `unix_millis_min` until it has advanced beyond that time.
     pub(super) fn not_before(self, unix_millis_min: u64) -> Self {
         Self { unix_millis_min, ..self }
+    }
+
+    pub(super) fn set_shared_step(&self, millis: i64) {
+        self.shared_step_millis.store(millis, Ordering::Relaxed);
     }
 
     /// Moves the clock by `millis`, forward or back, but leaves its offset within `offset_max`; both in milliseconds.
@@ -60,7 +72,8 @@ impl Clock for NodeClock {
         let drifted = elapsed.saturating_add(elapsed.min(DRIFT_PERIOD_MS).saturating_mul(self.drift_per_mille) / 1000);
         let start =
             EPOCH_MILLIS.saturating_sub(i64::try_from(self.world.wall_clock_rewind().as_millis()).unwrap_or_default());
-        let reading = start.saturating_add(drifted).saturating_add(self.offset_millis.load(Ordering::Relaxed));
+        let error = self.offset_millis.load(Ordering::Relaxed) + self.shared_step_millis.load(Ordering::Relaxed);
+        let reading = start.saturating_add(drifted).saturating_add(error);
         u64::try_from(reading).unwrap_or_default().max(self.unix_millis_min)
     }
 }

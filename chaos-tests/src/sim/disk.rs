@@ -7,6 +7,7 @@
 mod log;
 mod kv;
 mod corruption;
+mod space;
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -15,11 +16,12 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use seams::sync::Mutex;
-use storage::{KvStore, KvVolume, LogEngine, LogOp, MetaKey, StorageFault};
+use storage::{KvStore, KvVolume, LogEngine, LogOp, StorageFault};
 
 pub use corruption::{CorruptFile, Corruption};
 pub use kv::SimKvStorage;
 pub use log::SimLogStorage;
+pub use space::{DISK_RESERVE_BYTES, SpaceLimit};
 
 use crate::sim::bugs::EnvironmentBug;
 use crate::sim::world::{Simulation, TraceEvent};
@@ -74,6 +76,8 @@ struct DiskConditionsState {
     failing_sync: Option<DiskPart>,
     /// The injected disk-full fault, if one is active. The fault survives node restarts.
     disk_full_fault: Option<DiskFull>,
+    /// The remaining space, if it is limited. Unlike the disk-full fault, the node can see it running out.
+    space_limit: Option<SpaceLimit>,
     /// Whether a write or sync has failed since the node started: every later write fails too.
     is_poisoned: bool,
     /// The injected corruption of the Raft log, if any. The corruption survives node restarts.
@@ -102,6 +106,7 @@ impl DiskConditions {
             operations_until_failure: None,
             failing_sync: None,
             disk_full_fault: None,
+            space_limit: None,
             is_poisoned: false,
             log_corruption: None,
         };
@@ -312,9 +317,7 @@ impl SimDisk {
     pub fn has_unsynced_write(&self, crash_point: CrashPoint) -> bool {
         match crash_point {
             CrashPoint::AnyWrite => self.log.has_unsynced_write(|_| true) || self.kv.has_unsynced_write(),
-            CrashPoint::Vote => {
-                self.log.has_unsynced_write(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. }))
-            }
+            CrashPoint::Vote => self.log.has_unsynced_write(log::is_vote),
             CrashPoint::TruncateOrPurge => {
                 self.log.has_unsynced_write(|op| matches!(op, LogOp::TruncateFrom(_) | LogOp::PurgeThrough(_)))
             }

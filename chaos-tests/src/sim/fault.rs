@@ -108,6 +108,12 @@ pub enum SimFault {
     EraseProver,
     /// The backup process stops or its storage fails, possibly for longer than the retention period.
     InterruptArchive,
+    /// A node is stopped as by SIGTERM, and restarts later.
+    StopNode,
+    /// All clocks step forwards or backwards by an hour or more, for a few seconds.
+    StepAllClocks,
+    /// The disk of one node or of all nodes is nearly full for a while. No node may use up the remaining space.
+    LimitSpace,
 }
 
 impl SimFault {

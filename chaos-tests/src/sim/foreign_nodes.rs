@@ -80,6 +80,7 @@ impl ForeignNodes {
             clock,
             entropy: Arc::new(self.world.fork()),
             log,
+            space_gauge: Arc::new(disk.conditions().clone()),
             integrity,
         };
         let started = group.spawn(Replica::start(replica, dependencies)).await.ok()?;

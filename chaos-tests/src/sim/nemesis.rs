@@ -4,6 +4,7 @@
 mod corruption;
 mod sustained;
 mod impaired;
+mod routine;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -177,6 +178,7 @@ impl SimNemesis {
         self.cluster.nodes().into_iter().for_each(|id| self.cluster.resume(id));
         (0..self.provers.count()).for_each(|number| self.provers.resume(number));
         self.network.repair();
+        self.end_routine_events();
         let quick = Duration::from_millis(1)..=Duration::from_millis(3);
         for id in self.cluster.nodes() {
             self.cluster.disk(id).conditions().set_sync_latency(quick.clone());
@@ -263,6 +265,9 @@ impl SimNemesis {
             SimFault::ChangeWeather => self.change_network_conditions(),
             SimFault::ChangeDiskSpeed => self.change_disk_speed(),
             SimFault::JumpClock => self.jump_clock(),
+            SimFault::StepAllClocks => self.step_all_clocks(),
+            SimFault::StopNode => self.inject_without_counting(Self::stop_node),
+            SimFault::LimitSpace => self.limit_space(),
             SimFault::CrashValidator => self.crash_validator(),
             SimFault::CrashProver => self.crash_prover(),
             SimFault::StallProver => self.stall_prover(),

@@ -81,7 +81,12 @@ async fn run_script_steps(connection: &Arc<PolicyConnection>, cluster: &SimClust
     dormant.start_recovery().await;
     for _ in 0..2 {
         dormant.try_complete_recovery().await;
-        cluster.nodes().into_iter().for_each(|id| cluster.clock(id).jump(CLOCK_JUMP_MS, i64::MAX));
+        // Move the clocks while the nodes are off, because running nodes would ignore the step.
+        for id in cluster.nodes() {
+            cluster.crash(id);
+            cluster.clock(id).jump(CLOCK_JUMP_MS, i64::MAX);
+        }
+        cluster.start_all().await;
         sleep(STABILISATION_DELAY).await;
         connection.advance_log_time().await;
     }

@@ -111,6 +111,7 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         InjectedBug::LogTimeRunsBackwards => detected_by(&[AppendOnly], 40),
         InjectedBug::LogTimeStopsAdvancing => detected_by(&[LogTime], 20),
         InjectedBug::SingleClockTrusted => detected_with_faults(&[SimFault::JumpClock], &[LogTime], 40),
+        InjectedBug::ClockStepFollowed => detected_with_faults(&[SimFault::StepAllClocks], &[LogTime], 10),
         InjectedBug::ExpiryByLocalClock => detected_by(&[EqualReplicas], 20),
         InjectedBug::NondeterministicOutcomes => detected_by(&[EqualReplicas], 20),
         InjectedBug::CertificateUnchecked => detected_by(&[Authority], 20),
@@ -217,7 +218,15 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::SuccessorLacksCommittedEntries
         | InjectedBug::ElectionsWithoutBackoff
         | InjectedBug::LatePreVoteRestartsElection
-        | InjectedBug::SlowFollowerDeposesNewLeader
+        | InjectedBug::VotersCompeteWithSuccessor
+        | InjectedBug::StoppingNodeCampaigns
+        | InjectedBug::StoppingNodeHoldsReads
+        | InjectedBug::RestartForgetsClockStep
+        | InjectedBug::LogTimeAheadStands
+        | InjectedBug::SingleNodeSetsClientTime
+        | InjectedBug::DiskReserveIgnored
+        | InjectedBug::FullNodeStoresBundles
+        | InjectedBug::FullClusterNeverPrunes
         | InjectedBug::ShortPauseStopsHeartbeats
         | InjectedBug::SlowFollowerStaysReady
         | InjectedBug::RepairFromStaleSource

@@ -6,7 +6,9 @@
 
 mod capacity;
 mod checkpoints;
+mod clocks;
 mod exclusion;
+mod full_disks;
 mod leadership;
 mod paths;
 mod policies;
@@ -16,6 +18,7 @@ mod record;
 mod repair;
 mod restore_hold;
 mod sites;
+mod stops;
 mod superseded;
 
 use std::time::Duration;

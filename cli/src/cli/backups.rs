@@ -458,7 +458,7 @@ pub(super) fn archived_restore_json(restore: &ArchivedRestore) -> serde_json::Va
 pub(super) fn format_archived_restore(restore: &ArchivedRestore) -> String {
     let (batch, discarded) = (restore.last_surviving_batch, restore.discarded_batches());
     let discarded_text = if discarded.is_empty() { String::new() } else { format!("{discarded} and ") };
-    format!("restored: to batch {batch}, which discarded {discarded_text}any batches that had not been archived")
+    format!("restored: to batch {batch}, which discarded {discarded_text}any later batches that had not been archived")
 }
 
 /// Converts a backup error into a CLI error. With `--json`, also prints the error as JSON to standard output.

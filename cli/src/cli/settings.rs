@@ -94,7 +94,8 @@ defaults. `--print-config` prints the effective settings and exits. An unknown k
 
 Some environment variables have no flag: `SERIATIM_LOG` selects what is logged, and the `OTEL_…` variables configure traces (both in
 [observability](../operating/observability.md)). Commands that call a cluster read `SERIATIM_ENDPOINTS`, `SERIATIM_KEY` and `SERIATIM_TLS_…`;
-their `--help` lists them.
+their `--help` lists them. `SERIATIM_MAX_CLOCK_SKEW` lets any client
+[follow a log time that is far ahead](../runbooks/clocks.md#log-time-is-ahead-of-the-clocks) on the word of one node.
 
 White space, a byte order mark and quotes around an environment variable's value are ignored, as are empty list items.
 Quotes are preserved in two cases: in `SERIATIM_CLUSTER`, and in a path that exists with the quotes in its name.

@@ -4,6 +4,7 @@
 mod attempts;
 mod bulk_lookups;
 mod reconciliation;
+mod clock;
 mod cluster;
 mod cosigned;
 mod events;
@@ -24,10 +25,10 @@ mod cross_check;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ledger::{ClusterId, Command, Party, Rejection, SettlementReference};
+use ledger::{ClusterId, Command, Party, SettlementReference};
 use proto::convert::{Cluster, ConversionFault};
 use proto::{Problem, ProblemKind};
 use seams::saturating;
@@ -45,9 +46,9 @@ use crate::transaction::build_fault::BuildFault;
 use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::context::{Context, ObservedHead};
 use crate::transaction::faults::AccountFault;
-use crate::transaction::outcome::Outcome;
 use crate::transaction::prepared::Prepared;
 
+use clock::LedgerTime;
 use cluster::ClusterCache;
 pub use cross_check::{SecondOpinion, ServedBatch, Witnesses};
 use fastest::FasterEndpointSearch;
@@ -83,10 +84,6 @@ pub struct Client {
     archive: Option<Arc<dyn crate::connection::archive::LogArchive>>,
 }
 
-/// The maximum clock skew correction, in milliseconds, for a ledger clock that is ahead of the local clock. Without
-/// this limit, a node that reports a false time could make the client's transactions invalid.
-const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
-
 #[derive(Debug)]
 struct ClientInner {
     endpoint_table: Arc<EndpointTable>,
@@ -114,10 +111,7 @@ struct ClientInner {
     first_contact_timeout: Duration,
     has_received_response: AtomicBool,
     clock: Arc<dyn Clock>,
-    /// The latest log time seen in an outcome, in milliseconds.
-    latest_log_time_ms: AtomicU64,
-    /// How far the ledger's clock is known to be ahead of the local clock, in milliseconds.
-    clock_skew_ms: AtomicU64,
+    ledger_time: LedgerTime,
     cross_checks_clock_skew: bool,
     entropy: Arc<dyn Entropy>,
 }
@@ -355,8 +349,7 @@ impl ClientBuilder {
             observed_heads: self.signs_observed_head.then(Arc::default),
             clock: self.clock,
             cosigned_polls: cosigned::CosignedPolls::default(),
-            latest_log_time_ms: AtomicU64::new(0),
-            clock_skew_ms: AtomicU64::new(0),
+            ledger_time: LedgerTime::default(),
             cross_checks_clock_skew: self.cross_checks_clock_skew,
             entropy: self.entropy,
         };
@@ -433,8 +426,7 @@ impl Client {
             has_received_response: AtomicBool::new(false),
             clock: Arc::clone(&parent.clock),
             cosigned_polls: cosigned::CosignedPolls::default(),
-            latest_log_time_ms: AtomicU64::new(0),
-            clock_skew_ms: AtomicU64::new(0),
+            ledger_time: LedgerTime::default(),
             cross_checks_clock_skew: false,
             entropy: Arc::clone(&parent.entropy),
         }
@@ -502,45 +494,6 @@ impl Client {
     #[must_use]
     pub fn nonce(&self) -> u64 {
         next_u64(&*self.inner.entropy)
-    }
-
-    /// Returns the time from which to compute expiries: the local clock, corrected if the ledger's clock is known to be
-    /// ahead. The ledger itself uses log time to decide expiry.
-    #[must_use]
-    pub fn now(&self) -> ledger::LogTime {
-        let clock_skew_ms = self.inner.clock_skew_ms.load(Ordering::Relaxed);
-        ledger::LogTime::from_unix_millis(self.inner.clock.unix_millis().saturating_add(clock_skew_ms))
-    }
-
-    /// Returns how far the local clock is behind `log_time_ms`, in milliseconds, up to `CLOCK_SKEW_MS_MAX`.
-    fn clock_skew_ms(&self, log_time_ms: u64) -> u64 {
-        log_time_ms.saturating_sub(self.inner.clock.unix_millis()).min(CLOCK_SKEW_MS_MAX)
-    }
-
-    /// Returns a time that has certainly passed: the earlier of the local clock and the latest log time seen in an
-    /// outcome. Neither a wrong clock nor a Byzantine node alone can then make the client refuse a transaction that the
-    /// ledger would accept.
-    pub(crate) fn time_lower_bound(&self) -> ledger::LogTime {
-        ledger::LogTime::from_unix_millis(
-            self.inner.latest_log_time_ms.load(Ordering::Relaxed).min(self.inner.clock.unix_millis()),
-        )
-    }
-
-    /// Updates the client's estimate of ledger time from an outcome, so that a client whose clock is behind does not
-    /// build already expired transactions.
-    pub(crate) fn observe_log_time(&self, outcome: &Outcome) {
-        let log_time = match outcome {
-            Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } => record.log_time,
-            Outcome::Rejected { rejection: Rejection::Expired { log_time }, .. } => *log_time,
-            // Reset the recorded clock skew. An expiry too far in the future suggests that the local clock has since
-            // been corrected.
-            Outcome::Rejected { rejection: Rejection::ValidityTooLong { .. }, .. } => {
-                return self.inner.clock_skew_ms.store(0, Ordering::Relaxed);
-            }
-            Outcome::Rejected { .. } | Outcome::Refused { .. } | Outcome::Unknown { .. } => return,
-        };
-        self.inner.latest_log_time_ms.fetch_max(log_time.unix_millis(), Ordering::Relaxed);
-        self.inner.clock_skew_ms.fetch_max(self.clock_skew_ms(log_time.unix_millis()), Ordering::Relaxed);
     }
 
     /// The deadline of a call that starts now.
@@ -634,10 +587,11 @@ pub(crate) fn invalid_response(fault: &ConversionFault) -> Problem {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use ledger::{LogTime, Quantity};
+    use ledger::{LogTime, Quantity, Rejection};
 
     use super::*;
     use crate::testkit::LocalLedger;
+    use crate::transaction::outcome::Outcome;
     use crate::{Account, Key};
 
     #[tokio::test]

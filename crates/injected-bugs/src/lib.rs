@@ -344,8 +344,26 @@ injected_bugs! {
     ElectionsWithoutBackoff;
     /// A candidate starts another election when a slow voter's pre-vote grant arrives just before its vote.
     LatePreVoteRestartsElection;
-    /// A follower with a slow disk starts an election while it is still syncing a new leader's first entry.
-    SlowFollowerDeposesNewLeader;
+    /// Other voters campaign while the target of a leadership transfer is still storing its vote.
+    VotersCompeteWithSuccessor;
+    /// A stopping node campaigns, and accepts leadership.
+    StoppingNodeCampaigns;
+    /// A stopping node lets reads wait until they time out.
+    StoppingNodeHoldsReads;
+    /// Log time follows a large step of all clocks at once.
+    ClockStepFollowed;
+    /// A restarted node trusts its clock although its peers are ignoring a step.
+    RestartForgetsClockStep;
+    /// Log time stands still while it is ahead of the clocks, so nothing expires.
+    LogTimeAheadStands;
+    /// A client follows any time that one node reports.
+    SingleNodeSetsClientTime;
+    /// Nodes accept submissions although a majority of the disks is below the reserve.
+    DiskReserveIgnored;
+    /// A node stores bundles until its disk has no space left.
+    FullNodeStoresBundles;
+    /// A cluster that refuses submissions for lack of space never prunes its history.
+    FullClusterNeverPrunes;
     /// A leader stops sending heartbeats after a process pause, even if the pause was shorter than the election
     /// timeout.
     ShortPauseStopsHeartbeats;

@@ -105,9 +105,9 @@ pub struct ProblemEntry {
 }
 
 problems! {
-    /// The node's queue is full.
+    /// The node's queue is full, or the cluster's disks are nearly full.
     300 Overloaded (Later, None, ResourceExhausted, 503) => "Wait for the delay given in the response, then resubmit the same bytes. If the error persists, reduce \
-         concurrency.";
+         concurrency, or tell an operator if the message names the disks.";
     /// The cluster has no leader right now.
     301 NoLeader (Elsewhere, None, Unavailable, 503) => "Retry. An election takes a second or two. If the error persists, check that a majority of voters is running and connected.";
     /// The node is shutting down and accepts no new requests.

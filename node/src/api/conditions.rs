@@ -6,6 +6,7 @@ use service::health::{HealthMonitor, HealthReport, ProcessHealth};
 
 use super::status::Health;
 use super::{Api, faults};
+use crate::clocks::ClusterClocks;
 use crate::connectivity::{ConnectivityFault, ConnectivityFaults, FaultImpact};
 use crate::integrity::IntegrityTracker;
 use crate::replica::Replica;
@@ -104,6 +105,11 @@ impl Api {
         add_connectivity_conditions(replica, report);
         report.add_warning_condition("outdated_validators", replica.and_then(outdated_validators_message));
         report.add_warning_condition("high_rtt", replica.and_then(Replica::round_trip_warning));
+        let clocks = replica.map(Replica::clocks);
+        let ignored_step = clocks.and_then(ClusterClocks::ignored_step);
+        report.add_warning_condition("clock_step", ignored_step.map(|step| step.to_string()));
+        report.add_warning_condition("log_time_ahead", clocks.and_then(ClusterClocks::log_time_lead_warning));
+        report.add_warning_condition("disk_reserve", replica.and_then(|replica| replica.disk_reserve().warning()));
         let leadership = replica.map(Replica::leadership);
         report.add_warning_condition("slow_disk", leadership.and_then(crate::leadership::slow_disk_warning));
         report.add_warning_condition("leader_demoted", leadership.and_then(|leadership| leadership.demotion.warning()));

@@ -54,7 +54,10 @@ impl Service for Api {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let refusal = match (PeerRequest::decode(method, &body), self.replica()) {
             (PeerRequest::Handshake, replica)
-            | (PeerRequest::GovernanceQuery | PeerRequest::RestoreLineageQuery, replica @ Err(_)) => {
+            | (
+                PeerRequest::GovernanceQuery | PeerRequest::RestoreLineageQuery | PeerRequest::ClockStepQuery,
+                replica @ Err(_),
+            ) => {
                 if let Ok(replica) = replica {
                     replica.peers().handle_address_announcement(&body);
                 }

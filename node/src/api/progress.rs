@@ -12,7 +12,7 @@ use sequencer::Status;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::Api;
+use super::{Api, stopping_problem};
 use crate::replica::Replica;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -144,14 +144,15 @@ impl Api {
     pub(super) async fn wait_for_stream_items<T>(&self, source: &mut watch::Receiver<T>) -> Result<(), Problem> {
         let mut outages = self.0.current_outage.subscribe();
         let outage = async { outages.wait_for(Option::is_some).await.ok().and_then(|outage| *outage) };
-        // Both branches are cancellation safe, because they only wait on watch channels.
-        tokio::select! {
-            biased;
-            changed = source.changed() => {
-                changed.map_err(|_closed| Problem::new(ProblemKind::ShuttingDown, "this node is stopping"))
+        let wait_for_items = async {
+            // Both branches are cancellation safe, because they only wait on watch channels.
+            tokio::select! {
+                biased;
+                changed = source.changed() => changed.map_err(|_closed| stopping_problem()),
+                Some(outage) = outage => Err(outage_problem(outage)),
             }
-            Some(outage) = outage => Err(outage_problem(outage)),
-        }
+        };
+        self.unless_stopping(wait_for_items).await
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryFutureExt;
 use ledger::description::SignedDescription;
 use ledger::{
     AssetDescription, AssetType, Head, Party, Receipt, Sequence, SettlementEvent, SettlementReference, SignedHead,
@@ -21,6 +22,9 @@ use crate::replica::{self, FreshnessFault};
 
 /// Pause between two attempts at a read during an election.
 const ELECTION_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// How long a read waits on a node that cannot catch up with the others, because its disk is full.
+const FULL_NODE_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The maximum number of outputs in one page of holdings.
 pub const HOLDINGS_PAGE_MAX: usize = 1_000;
@@ -42,18 +46,22 @@ impl Api {
         if consistency == replica::Freshness::Linearizable {
             self.require_reachable_leader()?;
         }
-        let deadline = Instant::now() + READ_TIMEOUT;
-        loop {
-            let time_limit = deadline.saturating_duration_since(Instant::now());
-            match replica.await_freshness(consistency, time_limit).await {
-                Ok(()) => return Ok(()),
-                // An election is in progress, or the leader was just lost. Reads are safe to retry.
-                Err(FreshnessFault::Read(fault)) if is_transient(&fault) && time_limit > ELECTION_RETRY_DELAY => {
-                    sleep(ELECTION_RETRY_DELAY).await;
+        let is_stuck = replica.disk_reserve().is_below_floor() && !replica.disk_reserve().is_majority_short();
+        let deadline = Instant::now() + if is_stuck { FULL_NODE_READ_TIMEOUT } else { READ_TIMEOUT };
+        let wait_with_retries = async {
+            loop {
+                let time_limit = deadline.saturating_duration_since(Instant::now());
+                match replica.await_freshness(consistency, time_limit).await {
+                    Ok(()) => return Ok(()),
+                    // An election is in progress, or the leader was just lost. Reads are safe to retry.
+                    Err(FreshnessFault::Read(fault)) if is_transient(&fault) && time_limit > ELECTION_RETRY_DELAY => {
+                        sleep(ELECTION_RETRY_DELAY).await;
+                    }
+                    Err(fault) => return Err(faults::from_freshness_fault(fault)),
                 }
-                Err(fault) => return Err(faults::from_freshness_fault(fault)),
             }
-        }
+        };
+        self.unless_stopping(wait_with_retries).await
     }
 
     /// The status of a transaction.
@@ -102,7 +110,7 @@ impl Api {
                 return Err(self.transaction_not_found(&id));
             }
         }
-        let receipt = replica.receipt(id, READ_TIMEOUT).await.map_err(faults::from_state_fault)?;
+        let receipt = self.unless_stopping(replica.receipt(id, READ_TIMEOUT).map_err(faults::from_state_fault)).await?;
         receipt.ok_or_else(|| Problem::new(ProblemKind::Timeout, "no signed head covers the transaction yet"))
     }
 

@@ -213,8 +213,7 @@ impl Api {
         let head = replica.state().head();
         // Ignore the local clock if it has jumped too far ahead, so that clients do not sign transactions for the wrong
         // time.
-        let now =
-            replica.clocks().next_log_time(&head).map(|_| LogTime::from_unix_millis(replica.clocks().unix_millis()));
+        let now = replica.clocks().next_log_time().map(|_| LogTime::from_unix_millis(replica.clocks().unix_millis()));
         Ok(now.unwrap_or(head.log_time).max(head.log_time))
     }
 

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use validator::PolicyValidationCost;
 
 use super::fair_queue::{AdmissionPermits, ClientActivity, SubmitRequestPart, split_request};
-use super::{Api, RateLimitKey, faults, privacy};
+use super::{Api, RateLimitKey, faults, privacy, stopping_problem};
 use crate::gateway::{self, Lane};
 
 /// The maximum number of in-flight submissions per streaming submit call. This is half of the gateway's capacity, so
@@ -263,13 +263,14 @@ impl Api {
 
     pub(super) fn check_ready_to_submit(&self) -> Result<(), Problem> {
         if self.is_stopping() {
-            return Err(Problem::new(ProblemKind::ShuttingDown, "this node is stopping"));
+            return Err(stopping_problem());
         }
         self.refuse_if_clock_jumped()?;
         if let Some(obstacle) = self.replica()?.restore_block_reason() {
             return Err(faults::no_leader_problem(obstacle.to_string()));
         }
         self.refuse_unapproved_restore()?;
+        self.replica()?.disk_reserve().check_room_for_submissions()?;
         self.refuse_if_head_disputed()?;
         self.require_reachable_leader()?;
         self.require_available_validators()?;

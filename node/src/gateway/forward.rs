@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::delivery::DeliveryGuard;
 use super::{Gateway, GatewayDependencies, GatewayInner};
+use crate::disk_reserve;
 use crate::network::slowest_link_transfer_time;
 
 /// Version of the messages' encoding.
@@ -146,7 +147,7 @@ async fn propose_unless_pending(
 }
 
 async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, deadline: Instant) -> ForwardResponse {
-    let GatewayDependencies { sequencer, clocks, newest_head: heads, settings_lock, .. } = dependencies;
+    let GatewayDependencies { sequencer, clocks, settings_lock, .. } = dependencies;
     let signed = if let ForwardRequest::Configure(change) = &request {
         DecodedChange::decode_with_newest_protocol(change).into_signed_change()
     } else {
@@ -167,13 +168,15 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     if let (ForwardRequest::Bundle(_), Some(obstacle)) = (&request, dependencies.restore_guard.block_reason()) {
         return ForwardResponse::Refused(obstacle.to_string());
     }
+    if matches!(request, ForwardRequest::Bundle(_)) && dependencies.disk_reserve.is_below_floor() {
+        return ForwardResponse::Overloaded(saturating::millis(disk_reserve::RETRY_DELAY));
+    }
     if matches!(&request, ForwardRequest::Bundle(certified) if has_blocked_signer(&dependencies.state, certified)) {
         return ForwardResponse::Refused(
             "the bundle ignores the restore hold: upgrade the node that sent it".to_owned(),
         );
     }
-    let stamp = clocks.next_log_time(&heads.borrow());
-    let log_time = match stamp {
+    let log_time = match clocks.next_log_time() {
         Ok(Some(log_time)) => log_time,
         Ok(None) => return ForwardResponse::NotLeader(None),
         Err(leap) => return ForwardResponse::Refused(leap.to_string()),

@@ -134,6 +134,10 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
         self.inner.bytes_on_disk()
     }
 
+    fn overdue_compaction_bytes(&self) -> u64 {
+        self.inner.overdue_compaction_bytes()
+    }
+
     fn disk_bytes_per_table(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
         self.inner.disk_bytes_per_table()
     }

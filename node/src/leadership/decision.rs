@@ -26,10 +26,9 @@ const CONGESTED_STALL_TIMEOUT_FACTOR: u32 = 3;
 /// The multiplier for the stall timeout when only a minority of voters is delayed and the leader can still replicate
 /// test data to a majority.
 const MINORITY_STALL_TIMEOUT_FACTOR: u32 = 4;
-/// The number of times that the stall timeout doubles for each former leader that stepped down but can replicate test
-/// data normally. A stall that recurs under a new leader probably affects all nodes, so another leader change would not
-/// help.
-const RECURRING_STALL_TIMEOUT_DOUBLINGS: u32 = 6;
+/// The stall timeout while a former leader that stepped down can replicate test data normally. A stall that recurs
+/// under a new leader probably affects all nodes, so another leader change would not help.
+const RECURRING_STALL_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// The age and size of a backlog of undelivered bundles or uncommitted log entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -164,9 +163,9 @@ pub(super) fn decide_leader_action(observed: &LeaderObservations) -> LeaderActio
         let waits =
             observed.followers.iter().filter(|(node, _)| is_healthy(**node)).map(|(_, it)| it.undelivered_bundles.age);
         let minority = waits.max().unwrap_or_default().min(observed.time_since_last_commit);
-        let demoted_successors = eligible_successors().filter(|(_, result)| result.is_demoted);
-        let stall_timeout = demoted_successors
-            .fold(observed.stall_timeout, |time, _| time.saturating_mul(1 << RECURRING_STALL_TIMEOUT_DOUBLINGS));
+        let is_recurring = eligible_successors().any(|(_, result)| result.is_demoted);
+        let stall_timeout =
+            if is_recurring { observed.stall_timeout.max(RECURRING_STALL_TIMEOUT) } else { observed.stall_timeout };
         quorum_wait.max(minority / MINORITY_STALL_TIMEOUT_FACTOR) >= stall_timeout
     } else if result.is_demoted && !observed.leader_pending_work.age.is_zero() && !is_unchecked {
         // Wait longer before handing over to a voter that has already failed as leader. The current leader may have
@@ -293,6 +292,7 @@ mod tests {
             ("it stops one follower", "0 8 0", "123 123 123", HandOver(3)),
             ("the last leader had it too", "99 0 0", "123 123 123!", KeepLeading),
             ("both have had it for minutes", "128 0 0", "123 123 123!", HandOver(2)),
+            ("all have had it for minutes", "128 0 0", "123 123! 123!", HandOver(3)),
             ("a demoted voter is the last choice", "4 0 0", "1 23 23!", HandOver(2)),
             ("only demoted voters remain", "4 0 0", "1 23! 23!", KeepLeading),
             ("and nobody reaches the leader", "0 2~ 2~", "123 23! 23!", HandOver(3)),

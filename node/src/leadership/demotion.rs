@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use injected_bugs::{InjectedBug, is_injected};
+use sequencer::LEADERSHIP_BACKOFF_MAX;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -14,13 +15,10 @@ use super::decision::ReplicationTrialPlan;
 use super::{Leadership, trial};
 
 /// The delay before a demoted node first checks whether it has recovered. The delay quadruples with each further
-/// demotion, up to [`RECOVERY_CHECK_DELAY_MAX`].
+/// demotion, up to [`LEADERSHIP_BACKOFF_MAX`].
 const RECOVERY_CHECK_DELAY_INITIAL: Duration = Duration::from_secs(5);
-const RECOVERY_CHECK_DELAY_MAX: Duration = Duration::from_secs(1_280);
 /// The interval at which a demoted node repeats a failed recovery check.
 const RECOVERY_CHECK_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// The time without a demotion after which the recovery delay is reset.
-const BACKOFF_RESET_PERIOD: Duration = Duration::from_secs(600);
 
 /// Tracks whether this node is demoted, meaning that it avoids leading after it failed as the leader. While demoted, it
 /// stores the size and time limit of the replication test that the node must pass to recover.
@@ -40,9 +38,9 @@ impl Demotion {
 
     pub(crate) fn warning(&self) -> Option<String> {
         self.is_active().then(|| {
-            "this node gave up leadership because work did not commit, or lost it repeatedly, and avoids leading until it has \
-             recovered. Check its CPU, its disk, and the connections between it and the other voters, including \
-             firewalls, bandwidth and MTU"
+            "this node gave up leadership because work did not commit, and avoids leading until it has recovered. Check \
+             its CPU, its disk, and the connections between it and the other voters, including firewalls, bandwidth \
+             and MTU"
                 .to_owned()
         })
     }
@@ -53,7 +51,7 @@ impl Demotion {
         let (mut plans, mut wait, mut recovered_at) =
             (self.0.subscribe(), RECOVERY_CHECK_DELAY_INITIAL, Instant::now());
         while plans.wait_for(Option::is_some).await.is_ok() {
-            if recovered_at.elapsed() > BACKOFF_RESET_PERIOD {
+            if recovered_at.elapsed() > LEADERSHIP_BACKOFF_MAX {
                 wait = RECOVERY_CHECK_DELAY_INITIAL;
             }
             sleep(wait).await;
@@ -61,7 +59,7 @@ impl Demotion {
                 sleep(RECOVERY_CHECK_RETRY_INTERVAL).await;
             }
             self.set_demoted(leadership, None);
-            (wait, recovered_at) = (RECOVERY_CHECK_DELAY_MAX.min(wait * 4), Instant::now());
+            (wait, recovered_at) = (LEADERSHIP_BACKOFF_MAX.min(wait * 4), Instant::now());
         }
     }
 

@@ -12,7 +12,7 @@ use injected_bugs::{InjectedBug, is_injected};
 use seams::saturating;
 use sequencer::{Backlog, NodeId, RaftRole, SnapshotProgress, Status};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::decision::{
     FollowerObservation, LeaderAction, LeaderObservations, PendingWork, ReplicationTrialPlan, TRIAL_PAYLOAD_BYTES_MAX,
@@ -26,18 +26,14 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of log samples retained while entries wait to commit. The limit covers several minutes of
 /// sampling.
 const SAMPLES_MAX: usize = 1_024;
-/// A node that is deposed as leader twice within this interval is demoted, so that it avoids leading for a while.
-const REPEATED_LEADERSHIP_LOSS_WINDOW: Duration = Duration::from_secs(60);
 
 type DelayReports = watch::Sender<BTreeMap<NodeId, DelayReport>>;
 
 /// Monitors each term in which this node leads. Returns when the sequencer stops.
 pub(super) async fn monitor_leader_progress(leadership: &Leadership) {
     let mut leader_changes = leadership.sequencer.watch_leadership();
-    let mut deposed_at = None::<Instant>;
     while let Ok(began) = leader_changes.wait_for(|now| now.role == RaftRole::Leader).await.map(|now| *now) {
         let (reports, observations) = (DelayReports::default(), watch::Sender::default());
-        let transfers = leadership.sequencer.watch_leadership_transfers();
         // Cancelling these branches is safe, because their state applies only to the term that has ended.
         tokio::select! {
             biased;
@@ -45,17 +41,6 @@ pub(super) async fn monitor_leader_progress(leadership: &Leadership) {
             () = poll_followers(leadership, &reports) => {}
             () = publish_observations(leadership, &reports, &observations) => {}
             () = step_down_when_stalled(leadership, began.term, &observations) => {}
-        }
-        // Demote a node that is deposed twice in quick succession, because it would keep the cluster from having a
-        // stable leader.
-        let was_deposed = transfers.has_changed().is_ok_and(|has_handed_over| !has_handed_over);
-        if was_deposed
-            && deposed_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < REPEATED_LEADERSHIP_LOSS_WINDOW)
-        {
-            leadership.demotion.set_demoted(
-                leadership,
-                Some(ReplicationTrialPlan { payload_bytes: 0, time_limit: stall_timeout(leadership) * 2 }),
-            );
         }
         sleep(SAMPLE_INTERVAL).await;
     }
@@ -65,7 +50,9 @@ pub(super) async fn monitor_leader_progress(leadership: &Leadership) {
 /// Never returns.
 async fn step_down_when_stalled(leadership: &Leadership, term: u64, observations: &watch::Sender<LeaderObservations>) {
     let mut samples = observations.subscribe();
-    while samples.changed().await.is_ok() {
+    let transfers = leadership.sequencer.watch_leadership_transfers();
+    // Stop once this leader is handing over, because a trial would delay the voters' votes.
+    while samples.changed().await.is_ok() && transfers.has_changed().is_ok_and(|has_started| !has_started) {
         let LeaderAction::RunReplicationTrial(plan) = decide_leader_action(&samples.borrow()) else { continue };
         let trial = Some(trial::run_on_all_voters(leadership, plan).await);
         // Wait for fresh samples, because a cluster-wide stall may have ended while the voters exchanged test data.

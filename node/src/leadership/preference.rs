@@ -1,27 +1,19 @@
 //! Checks once a second whether a voter that the operator prefers should lead.
-//!
-//! The preferred voter must be healthy for several consecutive checks, and each handover doubles the required number.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use injected_bugs::{InjectedBug, is_injected};
 use sequencer::{MemberFault, NodeId, RaftRole, Status};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::decision::ReplicationTrialPlan;
 use super::successor::{SuccessorFitness, assess_fitness};
 use super::{HandoverReason, Leadership, hand_over, stall_timeout, trial};
 
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of consecutive health checks that a preferred voter must pass before the first leadership transfer to it.
+/// The number of consecutive health checks that a preferred voter must pass before leadership is transferred to it.
 const CONSECUTIVE_HEALTH_CHECKS_MIN: u32 = 5;
-const BACKOFF_DOUBLINGS_MAX: u32 = 6;
-/// The time without a leadership transfer after which the required number of health checks is reset.
-const BACKOFF_RESET_PERIOD: Duration = Duration::from_secs(600);
-/// After this number of consecutive slow responses, a preferred voter is probed only once in every
-/// `HEALTH_CHECKS_PER_SLOW_VOTER_PROBE` checks, because each probe writes to its disk.
-const HEALTH_CHECKS_PER_SLOW_VOTER_PROBE: u32 = 20;
 /// The size of the test data that a preferred leader must replicate before it takes over, in bytes. It is larger than
 /// any packet, and takes half a second on the slowest supported link.
 const TRIAL_PAYLOAD_BYTES: u32 = 32_000;
@@ -46,44 +38,32 @@ fn update_streak(streak: &mut u32, continues: bool) -> u32 {
 
 /// Hands over leadership whenever a more preferred voter has been healthy for long enough. Never returns.
 pub(super) async fn enforce_leader_preference(leadership: &Leadership) {
-    let (mut streaks, mut doublings, mut handed_over_at) = (PreferredVoterHealth::default(), 0, Instant::now());
+    let mut streaks = PreferredVoterHealth::default();
     loop {
         let before = leadership.sequencer.status();
         sleep(HEALTH_CHECK_INTERVAL).await;
-        if handed_over_at.elapsed() > BACKOFF_RESET_PERIOD {
-            doublings = 0;
-        }
-        let Some(reason) = streaks.check_preferred_voters(leadership, &before, doublings).await else { continue };
+        let Some(reason) = streaks.check_preferred_voters(leadership, &before).await else { continue };
         match hand_over(leadership, reason).await {
             Err(MemberFault::Refused(_)) => continue,
             Err(fault) => tracing::warn!(%fault, "leadership was not transferred; retrying later"),
             Ok(()) => {}
         }
-        (streaks, doublings, handed_over_at) =
-            (PreferredVoterHealth::default(), BACKOFF_DOUBLINGS_MAX.min(doublings + 1), Instant::now());
+        streaks = PreferredVoterHealth::default();
     }
 }
 
 impl PreferredVoterHealth {
     /// Checks the preferred voters, and returns the reason for a leadership transfer if one of them is ready to lead.
     /// `before` is the Raft status from one check interval ago.
-    async fn check_preferred_voters(
-        &mut self,
-        leadership: &Leadership,
-        before: &Status,
-        doublings: u32,
-    ) -> Option<HandoverReason> {
+    async fn check_preferred_voters(&mut self, leadership: &Leadership, before: &Status) -> Option<HandoverReason> {
         let now = leadership.sequencer.status();
         if now.role != RaftRole::Leader || !now.members.is_committed || now.members.is_joint {
             *self = Self::default();
             return None;
         }
         let committed = before.last_committed.map(|id| id.index);
-        let required_check_count = if is_injected(InjectedBug::PreferredLeaderReturnsImmediately) {
-            1
-        } else {
-            CONSECUTIVE_HEALTH_CHECKS_MIN << doublings
-        };
+        let required_check_count =
+            if is_injected(InjectedBug::PreferredLeaderReturnsImmediately) { 1 } else { CONSECUTIVE_HEALTH_CHECKS_MIN };
         for &node in leadership.preferred_leaders.iter().take_while(|node| **node != now.id) {
             if self.check_counts_by_voter.entry(node).or_default().check_voter(leadership, node, committed).await
                 >= required_check_count
@@ -120,13 +100,7 @@ async fn passes_replication_trial(leadership: &Leadership, node: NodeId) -> bool
 impl ConsecutiveCheckCounts {
     /// Checks a preferred voter, and returns the number of consecutive checks in which it was healthy and up to date.
     async fn check_voter(&mut self, leadership: &Leadership, node: NodeId, committed: Option<u64>) -> u32 {
-        let is_due = self.slow_count < HEALTH_CHECKS_PER_SLOW_VOTER_PROBE
-            || self.slow_count.is_multiple_of(HEALTH_CHECKS_PER_SLOW_VOTER_PROBE);
-        let fitness = if is_due {
-            assess_fitness(leadership, node, HandoverReason::PreferredLeader(node)).await
-        } else {
-            SuccessorFitness::Slow
-        };
+        let fitness = assess_fitness(leadership, node, HandoverReason::PreferredLeader(node)).await;
         if update_streak(&mut self.slow_count, fitness == SuccessorFitness::Slow) == CONSECUTIVE_HEALTH_CHECKS_MIN {
             tracing::warn!("preferred leader {node} is too slow to lead: check its disk, its network and --max-rtt-ms");
         }

@@ -29,6 +29,9 @@ impl Replica {
 
     async fn dispatch(&self, request: PeerRequest, body: Bytes) -> Result<Bytes, CallError> {
         match request {
+            PeerRequest::Sequencer(Method::RaftSnapshotChunk) if self.disk_reserve().is_below_floor() => {
+                Err(CallError::Unreachable("this node's disk is full".to_owned()))
+            }
             PeerRequest::Sequencer(method) => {
                 self.0.state_transfer.admit_raft_call(method, &body).await?;
                 let response = self.sequencer().handle(method, body).await?;
@@ -48,6 +51,8 @@ impl Replica {
             PeerRequest::Handshake => Err(CallError::Unreachable("only the node's API handles handshakes".to_owned())),
             PeerRequest::GovernanceQuery => Ok(self.0.state_transfer.governance_query_response()),
             PeerRequest::RestoreLineageQuery => Ok(restore_guard::lineage_response(self.peers())),
+            PeerRequest::ClockStepQuery => Ok(self.clocks().step_query_response(self.state().head().cluster)),
+            PeerRequest::DiskSurvey(is_below_reserve) => Ok(self.disk_reserve().respond_to_survey(is_below_reserve)),
             PeerRequest::Probe => Ok(self.peers().probe_response()),
             PeerRequest::Connectivity(request) => Ok(self.connectivity().respond(request).await),
             PeerRequest::StateTransfer(request) => Ok(self.0.state_transfer.respond(request).await),
@@ -65,7 +70,7 @@ impl Replica {
                 .await)
             }
             PeerRequest::OfferLeadershipToVoter(list) => {
-                Ok(leadership::respond_to_leadership_offer(self.leadership(), list).await)
+                leadership::respond_to_leadership_offer(self.leadership(), list).await
             }
             PeerRequest::StallDiagnosis(request) => {
                 Ok(Box::pin(leadership::respond_to_stall_diagnosis(self.leadership(), request)).await)

@@ -13,6 +13,7 @@ use validator::{ValidatorPool, ValidatorService};
 use super::{Replica, ReplicaFault, ReplicaInner, ReplicaOptions};
 use crate::clocks::{ClockSamplingTransport, ClusterClocks};
 use crate::connectivity::{Connectivity, ConnectivityMonitor};
+use crate::disk_reserve::{DiskReserve, SpaceGauge};
 use crate::gateway::{BundleWaiters, DeliveryTracker, Gateway, GatewayDependencies};
 use crate::heads::HeadExchange;
 use crate::integrity::{self, IntegrityTracker, RepairDependencies, SchedulerDependencies, Scrubber};
@@ -40,6 +41,8 @@ pub struct ReplicaDependencies {
     pub entropy: Arc<dyn Entropy>,
     /// The storage of the Raft log.
     pub log: Arc<dyn LogEngine>,
+    /// Measures the free disk space.
+    pub space_gauge: Arc<dyn SpaceGauge>,
     /// The storage volume for the ledger's tables, and the record of any corruption found on it.
     pub integrity: IntegrityTracker,
 }
@@ -73,8 +76,17 @@ impl Replica {
             .with_flush_thresholds(options.flush_thresholds)
             .with_bloom_filter_bytes_max(options.history_bloom_filter_bytes_max);
         let state = Arc::new(state.with_newest_supported_protocol(options.newest_supported_protocol)?);
-        let ReplicaDependencies { transport: bare_transport, link_activity, compute, clock, entropy, log, integrity } =
-            replica_dependencies.clone();
+        let ReplicaDependencies {
+            transport: bare_transport,
+            link_activity,
+            compute,
+            clock,
+            entropy,
+            log,
+            space_gauge,
+            integrity,
+        } = replica_dependencies.clone();
+        let disk_reserve = Arc::new(DiskReserve::new(space_gauge, Arc::clone(&state)));
         let bundle_waiters = Arc::new(BundleWaiters::default());
         let observer = Arc::clone(&bundle_waiters);
         let metrics = Arc::new(TransactionMetrics::default());
@@ -84,6 +96,7 @@ impl Replica {
             observer,
             Arc::clone(&entropy),
             Arc::clone(&metrics),
+            Arc::clone(&disk_reserve),
             options.inline_entry_bytes_max,
         );
         let machine = Arc::new(machine?);
@@ -106,7 +119,7 @@ impl Replica {
         } = options;
         let connectivity = Connectivity::new(peers.clone());
         let transport: Arc<dyn Transport> = Arc::new(connectivity.clone());
-        let clocks = Arc::new(ClusterClocks::new(clock).with_confirmed_date(accepted_day_ms));
+        let clocks = Arc::new(ClusterClocks::new(clock, heads.clone()).with_confirmed_date(accepted_day_ms));
         let sampling_transport =
             ClockSamplingTransport { transport: Arc::clone(&transport), clocks: Arc::clone(&clocks) };
         let sequencer_dependencies = SequencerDependencies {
@@ -119,6 +132,10 @@ impl Replica {
             .poll(Sequencer::start(sequencer, sequencer_dependencies, Arc::clone(&log), machine))
             .await?;
         clocks.track_membership(sequencer.watch_status());
+        // The log is applied by now, and this node neither reports its time nor stamps an entry yet.
+        let members = peers.applied_cluster().members.clone();
+        let others: Vec<_> = members.all().filter(|(node, _)| *node != peers.id()).map(|(_, at)| at.clone()).collect();
+        clocks.adopt_step_of_peers(&*bare_transport, identity.cluster, &others).await;
         peers.spawn_background_tasks(&sequencer, heads.clone());
         let pool = ValidatorPool::new(
             pool,
@@ -134,6 +151,7 @@ impl Replica {
             validator_pool: pool,
             transport: Arc::clone(&transport),
             clocks,
+            disk_reserve: Arc::clone(&disk_reserve),
             newest_head: heads.clone(),
             attestation_count: attestations.clone(),
             metrics,
@@ -175,6 +193,7 @@ impl Replica {
             bundle_deliveries: dependencies.delivery_tracker.clone(),
             link_activity,
             has_corruption: bind_integrity_query(integrity.clone(), IntegrityTracker::has_corruption),
+            disk_reserve,
             preferred_leaders: options.preferred_leaders,
             failed_transfers: FailedLeadershipTransfers::default(),
             demotion: Demotion::default(),
@@ -220,6 +239,9 @@ impl Replica {
             round_trips: self.round_trips().clone(),
         };
         drop(seams::tasks::spawn(monitor.run()));
+        let disk_reserve = Arc::clone(&self.0.dependencies.disk_reserve);
+        drop(seams::tasks::spawn(disk_reserve.run(self.sequencer().clone(), self.peers().clone())));
+        drop(seams::tasks::spawn(self.clone().reclaim_disk_space()));
         drop(seams::tasks::spawn(leadership::run_background_tasks(self.0.leadership.clone())));
     }
 

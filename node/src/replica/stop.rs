@@ -1,13 +1,18 @@
 //! Waits for the failure of a replica, and shuts the replica down.
 
+use std::time::Duration;
+
 use seams::compiled_once;
-use sequencer::MemberFault;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{Replica, StopReason};
-use crate::leadership::{HandoverReason, SHUTDOWN_HANDOVER_TIMEOUT, hand_over};
+use crate::leadership::{HandoverReason, hand_over};
 use crate::peers::Exclusion;
+
+/// How long a stopping node waits for its admitted submissions to complete.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Replica {
     /// Waits until the replica cannot continue. Pass the reason to
@@ -31,19 +36,31 @@ impl Replica {
         self.peers().exclusion() == Some(Exclusion::Removed)
     }
 
-    /// Transfers leadership if this node is the leader, and stops taking part in consensus.
+    /// Transfers leadership if this node is the leader, completes the admitted submissions, and stops taking part in
+    /// consensus.
     #[compiled_once]
     pub async fn shutdown(&self) {
-        if self.sequencer().status().members.voters.len() > 1 {
-            let handover =
-                timeout(SHUTDOWN_HANDOVER_TIMEOUT, hand_over(self.leadership(), HandoverReason::Shutdown)).await;
-            if let Err(fault) = handover.unwrap_or_else(|elapsed| Err(MemberFault::OutcomeUnknown(elapsed.to_string())))
+        let sequencer = self.sequencer();
+        sequencer.stop_campaigning();
+        let handover = async {
+            if sequencer.status().members.voters.len() > 1
+                && let Err(fault) = hand_over(self.leadership(), HandoverReason::Shutdown).await
             {
-                tracing::warn!(%fault, "stopping without transferring leadership");
+                tracing::warn!(%fault, "stopping before another node leads");
             }
+        };
+        let drain = async {
+            while self.gateway().queued_transaction_count() > 0 {
+                sleep(DRAIN_POLL_INTERVAL).await;
+            }
+        };
+        // Hand over first, so that the cluster is never without a leader for longer than after a crash. The gateway
+        // delivers its remaining bundles to the successor.
+        if tokio::join!(handover, timeout(DRAIN_TIMEOUT, drain)).1.is_err() {
+            tracing::warn!("stopping with pending submissions: clients can query other nodes for the outcomes");
         }
         self.state().disable_flush_throttling();
-        self.sequencer().shutdown().await;
+        sequencer.shutdown().await;
     }
 }
 

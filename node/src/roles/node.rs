@@ -30,22 +30,16 @@ use crate::api::{Api, NodeInfo};
 use crate::backup::refuse_unfinished_restore;
 use crate::config::NodeConfig;
 use crate::data_dir::{LEDGER_DIRECTORY, LOG_DIRECTORY, data_dir_identity, ledger_volume};
+use crate::disk_reserve::VolumeGauge;
 use crate::gateway::{GatewayOptions, SubmissionDelayModel};
 use crate::integrity::{IntegrityTracker, StartupFiles};
-use crate::leadership::SHUTDOWN_HANDOVER_TIMEOUT;
 use crate::network::{Channels, GrpcTransport, MESSAGE_BYTES_MAX};
 use crate::peers::PeerOptions;
 use crate::replica::{Replica, ReplicaDependencies, ReplicaFault, ReplicaOptions, StopReason};
 use crate::{grpc, http};
 
-/// How long a stopping node waits for its admitted submissions to complete.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a stopping node waits for its sequencer to shut down, including any leadership transfer.
+/// How long a stopping node waits for its replica to shut down, including any leadership transfer.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
-const _: () = assert!(
-    SHUTDOWN_TIMEOUT.as_millis() > SHUTDOWN_HANDOVER_TIMEOUT.as_millis(),
-    "a stopping leader has the time to transfer leadership"
-);
 /// How long a stopping node waits for its log and its database to close.
 const STORAGE_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a starting node waits for the members' host names to resolve. The timeout allows for two unresponsive DNS
@@ -148,7 +142,7 @@ impl RunningNode {
         self.replica.wait_for_failure().await
     }
 
-    /// Stops the node: refuses new submissions, completes the admitted submissions, transfers leadership, cancels
+    /// Stops the node: refuses new submissions, transfers leadership, completes the admitted submissions, cancels
     /// running calls and closes the storage.
     #[compiled_once]
     pub async fn stop(self) {
@@ -159,17 +153,7 @@ impl RunningNode {
     }
 
     async fn drain_and_stop_replica(&self) {
-        let replica = &self.replica;
-        self.runtime.api.mark_stopping();
-        let wait_until_drained = async {
-            while replica.gateway().queued_transaction_count() > 0 {
-                sleep(Duration::from_millis(5)).await;
-            }
-        };
-        if timeout(DRAIN_TIMEOUT, wait_until_drained).await.is_err() {
-            tracing::warn!("stopping with pending submissions: clients can query other nodes for the outcomes");
-        }
-        if timeout(SHUTDOWN_TIMEOUT, replica.shutdown()).await.is_err() {
+        if timeout(SHUTDOWN_TIMEOUT, self.runtime.api.stop()).await.is_err() {
             tracing::warn!("stopping before the sequencer has shut down; nothing that was acknowledged is lost");
         }
     }
@@ -292,6 +276,10 @@ impl NodeResources {
             clock: Arc::clone(&self.clock),
             entropy: Arc::new(OsEntropy),
             log,
+            space_gauge: VolumeGauge::start(
+                config.data_dir.join(LOG_DIRECTORY),
+                config.data_dir.join(LEDGER_DIRECTORY),
+            )?,
             integrity: self.integrity.clone(),
         };
         let options = replica_options(config, self.gateway.clone(), &self.info, self.signing_key.clone());

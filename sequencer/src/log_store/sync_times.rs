@@ -17,11 +17,19 @@ pub(super) struct SyncTimes {
     last_durable_at: Option<Instant>,
     /// The longest sync since the last sample.
     longest_sync: Duration,
+    /// When a write was queued that no sync has followed yet.
+    waiting_since: Option<Instant>,
 }
 
 impl SyncTimes {
+    /// Records that a write was queued, so that a slow sync is noticed before it ends.
+    pub(super) fn begin(&mut self, queued_at: Instant) {
+        self.waiting_since.get_or_insert(queued_at);
+    }
+
     /// Records a write that has just become durable.
     pub(super) fn record(&mut self, queued_at: Instant) {
+        self.waiting_since = None;
         // Exclude the time that the write spent waiting for the previous sync.
         let began = self.last_durable_at.replace(Instant::now()).map_or(queued_at, |previous| previous.max(queued_at));
         self.longest_sync = self.longest_sync.max(began.elapsed());
@@ -31,6 +39,11 @@ impl SyncTimes {
             self.samples.truncate(SAMPLE_COUNT - 1);
             self.samples.push_front((Instant::now(), std::mem::take(&mut self.longest_sync)));
         }
+    }
+
+    pub(super) fn latest_sync_time(&self, age_max: Duration) -> Duration {
+        let latest = self.samples.front().filter(|(ended, _)| ended.elapsed() <= age_max).map(|(_, time)| *time);
+        latest.max(self.waiting_since.map(|since| since.elapsed())).unwrap_or_default()
     }
 
     pub(super) fn sustained_sync_time(&self) -> Option<Duration> {

@@ -120,16 +120,22 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         LogStoreReader { inner: Arc::clone(&self.inner) }
     }
 
+    /// Stores a vote. A vote that only gains the `committed` flag is not written, because the flag does not change whom
+    /// this node may vote for. After a restart, the flag is derived from the log.
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let batch = LogBatch::new().put_meta(MetaKey::Vote, encoding::encode(vote));
-        let began = Instant::now();
-        if is_injected(InjectedBug::VoteBeforeSync) {
-            self.enqueue_write(batch, None, WriteCallback::Ignore).await?;
-        } else {
-            self.write_and_sync(batch).await?;
+        let stored_leader = self.inner.state().vote.map(|stored| stored.leader_id);
+        if stored_leader != Some(vote.leader_id) {
+            let batch = LogBatch::new().put_meta(MetaKey::Vote, encoding::encode(vote));
+            let began = Instant::now();
+            self.inner.election_backoff.begin_vote();
+            if is_injected(InjectedBug::VoteBeforeSync) {
+                self.enqueue_write(batch, None, WriteCallback::Ignore).await?;
+            } else {
+                self.write_and_sync(batch).await?;
+            }
+            self.inner.election_backoff.record_vote(vote, began.elapsed());
         }
         self.inner.state().vote = Some(*vote);
-        self.inner.election_backoff.record_vote(vote, began.elapsed());
         Ok(())
     }
 

@@ -232,11 +232,11 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let requested_at = Instant::now();
         let mut response = self.request_vote(true, request).await?;
-        // Ignore a pre-vote that was granted during the election backoff, or that took longer than the leader lease. A
-        // voter with that latency could not confirm this node's leadership in time.
+        // Ignore a pre-vote that took longer than the leader lease. A voter with that latency could not confirm this
+        // node's leadership in time.
         response.vote_granted = response.vote_granted
             && requested_at.elapsed() < self.options.election_timeout_max / 2
-            && self.election_backoff.accepts_pre_vote_grant(self.id, requested_at);
+            && !self.election_backoff.predates_vote_of(self.id, requested_at);
         Ok(response)
     }
 

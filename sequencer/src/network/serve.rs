@@ -1,16 +1,19 @@
 //! The server side of the Raft network, which passes other nodes' messages to openraft.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use seams::{CallError, Duplex};
+use tokio::time::sleep;
 
 use crate::config::TypeConfig;
 use crate::elections::ElectionBackoff;
 use crate::encoding::{self, AppendResponse, DecodeError, EncodedForm, VoteMessage};
+use crate::log_store::LogStoreInner;
 use crate::sequencer::Sequencer;
 use crate::state_machine::Raft;
 
@@ -18,6 +21,8 @@ use crate::state_machine::Raft;
 pub(crate) const METHOD_NOT_SERVED: u16 = 1;
 pub(crate) const MALFORMED_REQUEST: u16 = 2;
 pub(crate) const NODE_STOPPED: u16 = 3;
+/// How long a node with a full disk waits before it ends a stream of entries, which the leader reopens immediately.
+const FULL_DISK_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) fn refusal_error(code: u16, message: impl ToString) -> CallError {
     CallError::Refused { code, message: message.to_string(), retry_after: None }
@@ -35,8 +40,11 @@ fn node_stopped_error(fatal: impl ToString) -> CallError {
     refusal_error(NODE_STOPPED, fatal)
 }
 
-pub(crate) async fn handle_append(raft: &Raft, body: Bytes) -> Result<Bytes, CallError> {
+pub(crate) async fn handle_append(raft: &Raft, log: &LogStoreInner, body: Bytes) -> Result<Bytes, CallError> {
     let request = encoding::decode_append(body).map_err(malformed_request_error)?;
+    if !log.has_room_for(&request.entries) {
+        return Err(node_stopped_error("this node's disk is full"));
+    }
     let last = encoding::last_log_id(&request);
     let result = raft.append_entries(request).await.map_err(node_stopped_error)?;
     Ok(encoding::encode(&AppendResponse::new(&result, last)))
@@ -64,36 +72,32 @@ pub(crate) async fn handle_vote(
 
 pub(crate) async fn handle_transfer_leader(sequencer: &Sequencer, body: Bytes) -> Result<Bytes, CallError> {
     let request: TransferLeaderRequest<TypeConfig> = decode_request(&body)?;
+    if *request.to_node_id() == sequencer.id() && sequencer.has_stopped_campaigning() {
+        return Err(node_stopped_error("this node is stopping"));
+    }
     sequencer.publish_leadership_transfer(*request.to_node_id());
     let response = sequencer.raft().handle_transfer_leader(request).await.map_err(node_stopped_error)?;
     Ok(encoding::encode(&response))
 }
 
 /// Serves a stream of entries until either side ends it.
-pub(crate) async fn handle_append_stream(raft: Raft, election_backoff: Arc<ElectionBackoff>, duplex: Duplex) {
+pub(crate) async fn handle_append_stream(raft: Raft, log: Arc<LogStoreInner>, duplex: Duplex) {
     let Duplex { outgoing, incoming } = duplex;
-    let requests =
-        futures::stream::unfold((incoming, election_backoff), |(mut incoming, election_backoff)| async move {
-            let mut message = incoming.recv().await?;
-            // Record empty messages as progress. The transport delivers them while a large message is still arriving.
-            while message.as_ref().is_ok_and(Bytes::is_empty) {
-                election_backoff.record_partial_entry();
-                message = incoming.recv().await?;
-            }
-            match message {
-                Ok(bytes) => match encoding::decode_append(bytes) {
-                    Ok(request) => Some((request, (incoming, election_backoff))),
-                    Err(error) => {
-                        tracing::warn!(%error, "a stream of log entries was refused");
-                        None
-                    }
-                },
-                Err(error) => {
-                    tracing::debug!(%error, "a stream of log entries ended");
-                    None
-                }
-            }
-        });
+    let requests = futures::stream::unfold((incoming, log), |(mut incoming, log)| async move {
+        let mut message = incoming.recv().await?;
+        // Record empty messages as progress. The transport delivers them while a large message is still arriving.
+        while message.as_ref().is_ok_and(Bytes::is_empty) {
+            log.election_backoff.record_partial_entry();
+            message = incoming.recv().await?;
+        }
+        match message.map(encoding::decode_append) {
+            Ok(Ok(request)) if log.has_room_for(&request.entries) => return Some((request, (incoming, log))),
+            Ok(Ok(_)) => sleep(FULL_DISK_PAUSE).await,
+            Ok(Err(error)) => tracing::warn!(%error, "a stream of log entries was refused"),
+            Err(error) => tracing::debug!(%error, "a stream of log entries ended"),
+        }
+        None
+    });
     let mut responses = std::pin::pin!(raft.stream_append(requests));
     while let Some(Ok(response)) = responses.next().await {
         if outgoing.send(encoding::encode(&response)).await.is_err() {

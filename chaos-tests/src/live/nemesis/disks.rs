@@ -1,5 +1,5 @@
-//! Disk faults. A node whose disk fails, is full or is corrupt must exit or repair itself, and must never return a
-//! wrong response.
+//! Disk faults. A node whose disk fails or is corrupt must exit or repair itself, a node whose disk is full must keep
+//! running, and none may return a wrong response.
 
 use std::cell::Cell;
 use std::process::Command;
@@ -14,6 +14,8 @@ use crate::live::read_back;
 
 /// The duration of an occasional long disk stall. A node's buffers can hide shorter stalls.
 const LONG_STALL: Duration = Duration::from_secs(15);
+/// How long a node must keep running on a full disk.
+const FULL_DISK_OBSERVATION_TIME: Duration = Duration::from_secs(3);
 /// The exit codes of a node that finds its disk unusable, at startup or while running.
 const DISK_EXIT_CODES: [Option<i32>; 2] = [Some(1), Some(70)];
 /// A command prefix that makes every tenth sync of each thread fail without being executed.
@@ -50,42 +52,33 @@ impl LiveNemesis<'_> {
         Ok(format!("{}, down for {downtime:?}", node_names(slots)))
     }
 
-    /// Fills a node's disk. The node must exit with an error message when its reserved space runs out, and again when
-    /// it is restarted on the still-full disk.
+    /// Fills a node's disk, as another program would. The node must keep running on its reserve, restart on the full
+    /// disk, and catch up once there is room.
     pub(super) async fn fill_disk(&mut self) -> anyhow::Result<String> {
         let slot = self.random_member()?;
         self.cluster.nodes[slot].disk.fill()?;
-        // force a write to the tables, because the log's reserved space would last a long time
-        self.request_snapshot(slot).await;
-        let under_load = self.await_disk_full_exit(slot).await;
-        self.cluster.nodes[slot].disk.fill()?;
+        let under_load = self.check_keeps_running(slot).await;
+        self.cluster.nodes[slot].process.kill_if_running().await;
         self.cluster.start_node(slot)?;
-        let at_start = self.await_disk_full_exit(slot).await;
+        let at_start = self.check_keeps_running(slot).await;
         self.keep_fault_active(&[slot], Duration::ZERO).await;
         self.cluster.nodes[slot].disk.remove_filler()?;
-        self.restart(&[slot]).await?;
         under_load.context("under load")?;
         at_start.context("started on a full disk")?;
+        let time_limit = READY_TIMEOUT + self.cluster.state_transfer_timeout().await;
+        anyhow::ensure!(self.cluster.await_ready_node(slot, time_limit).await, "n{} did not catch up", slot + 1);
         Ok(format!(
-            "{} exited as expected while its disk was full, and recovered once space was freed",
+            "{} kept running while its disk was full, and caught up once space was freed",
             node_names(&[slot])
         ))
     }
 
-    /// Checks that the node exits by itself with a "no space left" error. Kills the node if it keeps running.
-    async fn await_disk_full_exit(&mut self, slot: usize) -> anyhow::Result<()> {
-        let deadline = Instant::now() + DETECTION_TIMEOUT;
-        let mut exit_status = None;
-        while exit_status.is_none() && Instant::now() < deadline {
-            // refill the disk, because a node that purges its log frees space and could legitimately keep running
-            self.cluster.nodes[slot].disk.fill()?;
-            exit_status = self.await_exit(slot, Duration::from_millis(500)).await;
-        }
-        self.cluster.nodes[slot].process.kill_if_running().await;
-        let log_tail = self.cluster.nodes[slot].process.log_tail();
-        let status = exit_status.with_context(|| format!("n{} kept running although its disk is full", slot + 1))?;
-        anyhow::ensure!(log_tail.contains("no space left"), "n{} exited ({status}): {log_tail}", slot + 1);
-        Ok(())
+    async fn check_keeps_running(&mut self, slot: usize) -> anyhow::Result<()> {
+        sleep(Duration::from_secs(1)).await;
+        // Force a write to the tables, because the log's reserved space would last a long time.
+        self.request_snapshot(slot).await;
+        let Some(status) = self.await_exit(slot, FULL_DISK_OBSERVATION_TIME).await else { return Ok(()) };
+        anyhow::bail!("n{} exited ({status}): {}", slot + 1, self.cluster.nodes[slot].process.log_tail())
     }
 
     /// Blocks all writes to the disks of the nodes in `slots` for `duration`.

@@ -17,7 +17,7 @@ use proto::wire::NodeStatus;
 use proto::{Problem, ProblemKind};
 use seams::{Address, TaskGroup};
 use sequencer::{LogExtent, NodeId};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use validator::{PoolOptions, ServiceOptions};
 
 use super::{CLUSTER_NAME, SimCluster, initial_address};
@@ -29,6 +29,8 @@ use crate::sim::world::TraceEvent;
 
 /// How long a node stays down after a failure of its disk.
 const DISK_REPAIR_TIME: Duration = Duration::from_millis(500);
+/// How long a stopping node may take before its process is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 /// The interval between scrubs. It is long enough that reads and snapshots often find corruption before the scrubber
 /// does.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(4);
@@ -54,6 +56,7 @@ impl SimCluster {
             process.group = Some(group.clone());
             process.start_count
         };
+        self.step_clocks(0);
         self.0.world.count_checks(Property::NoUnexpectedExits, 1);
         let address = self.address(id);
         self.0.foreign_nodes.stop_at(&address);
@@ -77,6 +80,7 @@ impl SimCluster {
             clock: machine.clock.clone(),
             entropy: Arc::new(self.0.world.fork()),
             log: Arc::clone(&log),
+            space_gauge: Arc::new(machine.disk.conditions().clone()),
             integrity: integrity.clone(),
         };
         let (options, node_info) = (self.replica_options(id), self.node_info(id));
@@ -125,6 +129,27 @@ impl SimCluster {
         self.0.network.leave(&address);
         machine.disk.cut_power();
         true
+    }
+
+    /// Stops a node as SIGTERM does, and returns once its process has ended. Returns false if the node is not running,
+    /// is already stopping, or crashes meanwhile.
+    pub async fn stop(&self, id: NodeId) -> bool {
+        let Some((group, api)) = self.api(id).filter(|(_, api)| !api.is_stopping()) else { return false };
+        let start_count = self.start_count(id);
+        drop(timeout(STOP_TIMEOUT, group.spawn(async move { api.stop().await })).await);
+        self.start_count(id) == start_count && self.crash(id)
+    }
+
+    /// Makes every node's clock wrong by `millis`, as a bad time server does. The step lasts until the next call, or
+    /// until a node starts, because a node that starts with a wrong date may move log time. For the same reason, does
+    /// nothing and returns false while a node is starting.
+    pub fn step_clocks(&self, millis: i64) -> bool {
+        let is_starting = |id: &NodeId| self.task_group(*id).is_some() && self.replica(*id).is_none();
+        let is_allowed = millis == 0 || !self.all_nodes().iter().any(is_starting);
+        if is_allowed {
+            self.all_nodes().into_iter().for_each(|id| self.clock(id).set_shared_step(millis));
+        }
+        is_allowed
     }
 
     /// Records that a node's state was altered deliberately, so that the node is expected to stop.
@@ -350,6 +375,11 @@ impl SimCluster {
             // A node is required to stop when its log is corrupt. A spare replaces the node.
             self.0.world.record(&TraceEvent::Note(&format!("node {id} is set aside: {reason}")));
             self.replace_node(id);
+        } else if machine.disk.conditions().has_used_up_space() {
+            self.0
+                .world
+                .record_violation(Property::NoUnexpectedExits, format!("node {id} has filled its disk: {reason}"));
+            self.0.stopped_nodes.lock().insert(id, reason);
         } else if disk_failed {
             let cluster = self.clone();
             drop(tokio::spawn(async move {

@@ -226,7 +226,9 @@ impl SimLogStorage {
             };
             let late = self.state().queue.iter().any(|queued| self.acknowledges_early(&queued.batch));
             let late = if late { LATE_SYNC_DELAY } else { Duration::ZERO };
-            sleep(self.world.duration_between(&self.conditions.sync_latency()) + late).await;
+            // Sync twice for a vote, because the real log follows a vote with an empty frame.
+            let sync_count = if self.has_unsynced_write(is_vote) { 2 } else { 1 };
+            sleep(self.world.duration_between(&self.conditions.sync_latency()) * sync_count + late).await;
             let mut state = self.state();
             if state.current_handle_id != handle_id {
                 return;
@@ -253,8 +255,7 @@ impl SimLogStorage {
     /// Whether an injected bug acknowledges this batch before it is durable.
     fn acknowledges_early(&self, batch: &LogBatch) -> bool {
         self.has_bug(EnvironmentBug::AcknowledgeBeforeSync)
-            || (self.has_bug(EnvironmentBug::VoteBeforeSync)
-                && batch.ops().iter().any(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })))
+            || (self.has_bug(EnvironmentBug::VoteBeforeSync) && batch.ops().iter().any(is_vote))
     }
 
     /// Whether an injected bug lets readers see writes that are not durable yet.
@@ -283,6 +284,10 @@ impl SimLogStorageState {
     }
 }
 
+pub(super) const fn is_vote(op: &LogOp) -> bool {
+    matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })
+}
+
 /// Returns a copy of `record` with one bit of its last byte flipped.
 fn corrupt_last_byte(record: &Bytes) -> Bytes {
     let mut bytes = record.to_vec();
@@ -306,7 +311,9 @@ impl SimLogEngine {
     }
 
     fn enqueue(&self, batch: LogBatch) -> Result<oneshot::Receiver<Result<(), StorageFault>>, StorageFault> {
-        let write_result = self.storage.conditions.check_write(&self.storage.name);
+        let SimLogStorage { conditions, name, .. } = &self.storage;
+        let write_result =
+            conditions.check_write(name).and_then(|()| conditions.take_space(name, batch.payload_bytes()));
         let fault = write_result.err();
         if let Some(fault) = fault.as_ref().filter(|_| !self.storage.has_bug(EnvironmentBug::SyncErrorSwallowed)) {
             return Err(fault.clone());

@@ -73,6 +73,7 @@ impl Scenario {
             entropy: Arc::new(world.fork()),
             clock,
             log,
+            space_gauge: Arc::new(disk.conditions().clone()),
         };
         let replica = group.spawn(Replica::start(options, dependencies)).await.unwrap().unwrap();
         network.join(address, group.clone(), Arc::new(replica.clone()));

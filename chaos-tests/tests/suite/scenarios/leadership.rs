@@ -1,9 +1,11 @@
 //! Tests that a leader transfers leadership to the best healthy voter, and that a voter that cannot lead does not cause
 //! repeated elections.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use chaos_tests::sim::disk::Corruption;
+use futures::future::select;
 use node::api::admin::MemberChange;
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep, timeout};
@@ -119,14 +121,19 @@ async fn a_preferred_node_that_can_connect_to_nobody_is_skipped(seed: u64) -> Sc
 async fn failed_transfers_back_off_under_every_leader(seed: u64) -> ScenarioResult {
     let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
     scenario.transfer_leadership(1, 2).await;
-    let (mut transfers, mut attempts) = (scenario.replica(1).sequencer().watch_leadership_transfers(), 0);
-    // Stall node 1's disk whenever a leadership transfer starts, after the node has passed every health check.
+    sleep(SECOND).await;
+    let [mut at_node_2, mut at_node_3] = [2, 3].map(|id| scenario.replica(id).sequencer().watch_leadership_transfers());
+    let mut attempts = 0;
+    // Stall node 1's disk whenever either leader starts a transfer, after node 1 has passed every health check.
     let sabotage = async {
-        while transfers.changed().await.is_ok() {
+        loop {
+            select(pin!(at_node_2.changed()), pin!(at_node_3.changed())).await;
             attempts += 1;
             scenario.set_sync_time(1, SECOND * 3);
             sleep(SECOND).await;
             scenario.set_sync_time(1, TICK);
+            at_node_2.mark_unchanged();
+            at_node_3.mark_unchanged();
         }
     };
     drop(timeout(SECOND * 60, sabotage).await);

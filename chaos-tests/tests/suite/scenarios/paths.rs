@@ -91,7 +91,7 @@ impl Scenario {
     }
 
     /// Returns the number of transactions in the ledger, using a linearizable read at node `id`.
-    async fn read_log_size(&self, id: NodeId) -> Result<ledger::Sequence, ProblemKind> {
+    pub(super) async fn read_log_size(&self, id: NodeId) -> Result<ledger::Sequence, ProblemKind> {
         let (group, api) = self.cluster.api(id).unwrap();
         let fresh = group.spawn(async move { api.await_freshness(Consistency::Linearizable).await }).await.unwrap();
         fresh.map(|()| self.replica(id).state().head().size).map_err(|problem| problem.kind)

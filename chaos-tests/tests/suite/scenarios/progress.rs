@@ -21,8 +21,7 @@ scenarios! {
     a_snapshot_crosses_a_slow_link, TimeoutIgnoresProgress => "does not catch up";
     a_leader_stays_while_the_majority_waits_for_a_snapshot, LeaderStepsDownWithoutBetterCandidate => "election";
     a_leader_stays_while_its_only_follower_lacks_a_committed_entry, SuccessorLacksCommittedEntries => "election";
-    elections_succeed_on_slow_disks_and_are_fast_again_once_disks_recover,
-        ElectionsWithoutBackoff => "no leader", SlowFollowerDeposesNewLeader => "no leader";
+    elections_succeed_on_slow_disks_and_are_fast_again_once_disks_recover, ElectionsWithoutBackoff => "no leader";
     a_slow_voter_does_not_cause_repeated_elections, LatePreVoteRestartsElection => "elections";
     a_cluster_with_only_slow_disks_commits_without_an_election, LeaderStepsDownWithoutBetterCandidate => "election";
     short_pauses_do_not_depose_the_leader, ShortPauseStopsHeartbeats => "election";

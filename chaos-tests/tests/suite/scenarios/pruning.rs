@@ -36,7 +36,7 @@ impl Scenario {
         (scenario, provers)
     }
 
-    async fn change_setting(&self, change: ConfigurationChange) {
+    pub(super) async fn change_setting(&self, change: ConfigurationChange) {
         self.run_on(1, async move |it| it.configure(change, Instant::now() + SECOND * 10).await).await.unwrap();
         sleep(SECOND).await;
     }

@@ -70,7 +70,7 @@ impl SubmissionProgress {
             tokio::time::sleep(WAITING_NOTICE_DELAY).await;
             if progress.0.try_lock().is_some_and(|stage| !matches!(*stage, SubmissionStage::Finished)) {
                 eprintln!(
-                    "waiting: the cluster may have no leader, or be held after a restore (see `seriatim status`)"
+                    "waiting: the cluster may have no leader or no disk space, or be held after a restore (see `seriatim status`)"
                 );
             }
         }));

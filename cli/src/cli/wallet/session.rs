@@ -14,7 +14,7 @@ use client::{
     Total, with_decimals,
 };
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Command, Contract, EventKind, Leg, LogTime, Party, Quantity, Terms, TermsId};
+use ledger::{AssetType, Command, Contract, EventKind, Leg, LogTime, Party, Quantity, Rejection, Terms, TermsId};
 use seams::saturating;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -421,6 +421,14 @@ impl WalletSession {
                 Ok(ExitCode::SUCCESS)
             }
             _ if self.is_json_output => Ok(ExitCode::FAILURE),
+            Outcome::Rejected { rejection: rejection @ Rejection::Expired { log_time }, .. }
+                if *log_time > self.client.now() =>
+            {
+                bail!(
+                    "rejected: {rejection}. The ledger's time is more than an hour ahead of this machine's clock. Correct \
+                     the clock, list at least two nodes in --endpoint, or set SERIATIM_MAX_CLOCK_SKEW"
+                )
+            }
             Outcome::Rejected { rejection, .. } => {
                 bail!("rejected: {rejection}. Run `seriatim explain {}` for advice", rejection.code())
             }

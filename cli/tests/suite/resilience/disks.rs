@@ -47,10 +47,11 @@ impl SmallDisk {
         self.0.path()
     }
 
-    /// Fills the disk except for `free_bytes`. Returns the file that takes the space.
+    /// Fills the disk except for `free_bytes`, and returns the file that takes the space. Call it again to take any
+    /// space that has since been freed.
     pub(crate) fn fill(&self, free_bytes: u64) -> PathBuf {
         let filler = self.path().join("filler");
-        let mut file = File::create(&filler).unwrap();
+        let mut file = File::options().append(true).create(true).open(&filler).unwrap();
         let block = vec![0; 64 * 1024];
         while file.write_all(&block).is_ok() {}
         let length = file.metadata().unwrap().len();
@@ -67,61 +68,31 @@ impl Drop for SmallDisk {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long; needs root"]
-async fn a_node_with_a_full_disk_exits_with_advice_and_loses_nothing() {
+async fn a_node_whose_disk_another_program_fills_refuses_writes_restarts_and_loses_nothing() {
     let disk = SmallDisk::mount();
     let data = disk.path().join("data");
     let mut node = NodeProcess::start(&data, 1).unwrap();
-    let mut acknowledged = commit_many(&node.client(), 20).await;
-    let filler = disk.fill(512 * 1024);
-    let client = Client::builder().endpoint(&node.grpc_address).deadline(Duration::from_secs(2)).connect().unwrap();
-    // Submit large transactions to fill the disk quickly. Tolerate some failures, because on a busy machine a
-    // transaction may time out before the disk is full.
-    let mut failures = 0;
-    for quantity in 1.. {
-        if node.process.try_wait().is_some() || failures == 30 {
-            break;
+    let acknowledged = commit_many(&node.client(), 20).await;
+    let filler = disk.fill(0);
+    for _ in 0..2 {
+        let client = Client::builder().endpoint(&node.grpc_address).deadline(Duration::from_secs(2)).connect().unwrap();
+        eventually(|| async {
+            let outcome = client.submit(&build_signed_issuance(&node.client(), &key(1), key(2).party(), 1).await).await;
+            matches!(outcome, Outcome::Refused { problem } if problem.message.contains("disks are nearly full"))
+                .then_some(())
+        })
+        .await;
+        for transaction in &acknowledged {
+            let status = node.client().transaction(&transaction.id(), Consistency::Linearizable, false).await.unwrap();
+            assert!(status.sequenced.is_some(), "an acknowledged transaction is lost");
         }
-        let Ok(mut builder) = client.begin().await else {
-            failures += 1;
-            continue;
-        };
-        for part in 1..=500 {
-            let quantity = ledger::Quantity::new(quantity * 1_000 + part);
-            builder.issue(super::clients::asset(&key(1)), key(2).party(), quantity);
-        }
-        let transaction = builder.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
-        match with_timeout(client.submit(&transaction)).await {
-            Outcome::Committed { .. } => acknowledged.push(transaction),
-            Outcome::Refused { .. } | Outcome::Unknown { .. } => failures += 1,
-            rejected @ Outcome::Rejected { .. } => panic!("{rejected:?}"),
-        }
+        drop(node);
+        // Also take the space that the node has released.
+        disk.fill(0);
+        node = NodeProcess::start(&data, 1).unwrap();
     }
-    let exit = eventually(|| {
-        let exit = node.process.try_wait();
-        async { exit }
-    })
-    .await;
-    assert_eq!(exit.status.code(), Some(EXIT_FATAL), "{}", exit.log);
-    assert!(exit.log.contains("no space left") && exit.log.contains("restart the node"), "{}", exit.log);
-
-    // If the node cannot restart on the full disk, its log must report the reason.
-    let again = NodeProcess::spawn(&data, 1, "test", "127.0.0.1:0");
-    if let Err(ProcessExit { status, log: errors }) = &again {
-        assert!(status.code().is_some() && errors.to_lowercase().contains("no space left"), "{errors}");
-    }
-    drop(again);
     fs::remove_file(filler).unwrap();
-    let node = NodeProcess::start(&data, 1).unwrap();
-    let client = node.client();
-    for transaction in &acknowledged {
-        let status =
-            with_timeout(client.transaction(&transaction.id(), Consistency::Linearizable, false)).await.unwrap();
-        assert!(status.sequenced.is_some(), "an acknowledged transaction is lost");
-    }
-    commit_sample_transaction(&client).await;
-    // Kill the node. A graceful stop would flush all the replayed outputs, which can exceed the stop timeout on a busy
-    // machine.
-    drop(node);
+    commit_sample_transaction(&node.client()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -44,6 +44,12 @@ async fn a_full_disk_fails_the_readiness_of_every_role_that_writes() {
         eventually(|| async { server.get("/health/startup") }).await;
     }
     let filler = disk.fill(0);
+    // Also take the part of its reserve that the node releases.
+    eventually(|| async {
+        disk.fill(0);
+        servers[0].get("/health/conditions").filter(|body| body.contains("disk_full"))
+    })
+    .await;
     for server in &servers {
         server.wait_until_not_ready("disk_full").await;
     }

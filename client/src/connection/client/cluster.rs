@@ -1,11 +1,9 @@
 //! The client's cache of cluster metadata: the ledger's identity, limits and members. The cache is refreshed regularly,
 //! because an operator can change the limits at any time.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use futures::future::join_all;
 use ledger::Head;
 use proto::convert::Cluster;
 use proto::{Problem, wire};
@@ -21,8 +19,6 @@ const CACHE_TTL: Duration = Duration::from_secs(10);
 /// How long a caller waits for fresh cluster metadata before using the cached value. This is also the delay before the
 /// next refresh if the node was unresponsive or lagging.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How far a single node's report may advance the client's time without confirmation by a second node, in milliseconds.
-const UNCONFIRMED_SKEW_MS_MAX: u64 = 5_000;
 
 #[derive(Debug, Default)]
 pub(super) struct ClusterCache {
@@ -78,6 +74,7 @@ impl Client {
     /// # Errors
     /// If no node has ever responded in time, or the nodes serve an unexpected ledger.
     pub async fn cluster(&self) -> Result<Arc<Cluster>, Problem> {
+        self.detect_local_clock_step();
         match self.inner.cluster_cache.get_fresh() {
             Some(cluster) => Ok(cluster),
             None => Box::pin(self.refresh_cluster()).await,
@@ -123,8 +120,7 @@ impl Client {
             self.inner.endpoint_table.check_ledger(&response).map(|()| response)
         };
         let response = self.call(attempt).await?;
-        let skew = self.cross_check_clock_skew_ms(self.clock_skew_ms(response.log_time_ms)).await;
-        self.inner.clock_skew_ms.store(skew, Ordering::Relaxed);
+        Box::pin(self.measure_skew(response.log_time_ms)).await?;
         if response.is_private {
             self.inner.credentials.mark_private();
         }
@@ -136,23 +132,6 @@ impl Client {
         (state.highest_seen_epoch, state.handled_invalidation_count) =
             (state.highest_seen_epoch.max(epoch), state.handled_invalidation_count.max(invalidations));
         Ok(cluster)
-    }
-
-    /// Returns the clock skew to apply, in milliseconds, after confirming a large `reported` skew with a second node.
-    /// Otherwise, one follower with a fast clock could make swap offers lock funds for up to an hour.
-    async fn cross_check_clock_skew_ms(&self, reported: u64) -> u64 {
-        let skew_of = |client: &Self| client.inner.clock_skew_ms.load(Ordering::Relaxed);
-        if !self.inner.cross_checks_clock_skew
-            || self.endpoint_count() == 1
-            || reported <= skew_of(self) + UNCONFIRMED_SKEW_MS_MAX
-        {
-            return reported;
-        }
-        let fetch_skew = |node: Self| async move { node.fetch_cluster().await.ok().map(|_| skew_of(&node)) };
-        let responses = join_all(self.each(REFRESH_TIMEOUT / 2).into_iter().map(fetch_skew)).await;
-        let mut skews: Vec<u64> = responses.into_iter().flatten().collect();
-        skews.sort_unstable();
-        skews.into_iter().nth_back(1).unwrap_or_else(|| skew_of(self))
     }
 
     /// Forces a refresh of the limits before the next transaction is built. Used when a submission was not sequenced,
