@@ -319,6 +319,25 @@ tests:
           - {labels: '{alertname="SeriatimCannotServe", instance="a"}', value: 1}
           - {labels: '{alertname="SeriatimHealthWarning", instance="b"}', value: 1}
 
+  - name: a clock step alerts at once, and a lead of log time or a shortage of space after a minute
+    interval: 1m
+    input_series:
+      - {series: 'seriatim_ready{instance="a"}', values: 1x6}
+      - {series: 'seriatim_health_condition{condition="clock_step", effect="warning", instance="a"}', values: 1x6}
+      - {series: 'seriatim_health_condition{condition="log_time_ahead", effect="warning", instance="b"}', values: 1x6}
+      - {series: 'seriatim_health_condition{condition="disk_reserve", effect="warning", instance="c"}', values: 1x6}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 0m
+        exp_samples:
+          - {labels: '{alertname="SeriatimClockStep", instance="a"}', value: 1}
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="SeriatimClockStep", instance="a"}', value: 1}
+          - {labels: '{alertname="SeriatimLogTimeAhead", instance="b"}', value: 1}
+          - {labels: '{alertname="SeriatimDiskReserve", instance="c"}', value: 1}
+
   - name: corruption and overdue scrubs raise alerts
     interval: 4m
     input_series:

@@ -29,7 +29,7 @@ async fn start_desk(runner: &RunbookRunner) -> TestProcess {
     runner.start_process("desk", split_arguments(&line)).await
 }
 
-async fn post_to_desk(runner: &RunbookRunner, path: &str, body: Value) -> Value {
+pub(super) async fn post_to_desk(runner: &RunbookRunner, path: &str, body: Value) -> Value {
     let host = &runner.hosts[&DESK_HOST];
     let token = fs::read_to_string(host.data_dir.join("admin.token")).unwrap();
     let request =

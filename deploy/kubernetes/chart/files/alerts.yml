@@ -5,7 +5,7 @@ groups:
   - name: seriatim
     rules:
       - alert: SeriatimNoLeader
-        # see: [members](../runbooks/members.md#if-a-majority-is-lost)
+        # see: [a lost majority](../runbooks/lost-majority.md)
         expr: max by (cluster) (seriatim_ready) == 0 or absent(seriatim_ready)
         for: 30s
         labels: {severity: critical}
@@ -54,7 +54,7 @@ groups:
           description: A validator, prover or backup process is running but cannot do its work. Check its /health/conditions endpoint for the cause and the remedy.
       - alert: SeriatimHealthWarning
         # see: [health conditions](../operating/health.md#conditions)
-        expr: seriatim_health_condition{effect="warning", condition!~"certificate_expiring|disk_low|snapshot_overdue|corrupt_tables|corrupt_log|suspect_disk|pruning_held_back|cannot_settle"} == 1
+        expr: seriatim_health_condition{effect="warning", condition!~"certificate_expiring|disk_low|snapshot_overdue|corrupt_tables|corrupt_log|suspect_disk|pruning_held_back|cannot_settle|disk_reserve|clock_step|log_time_ahead"} == 1
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -262,13 +262,36 @@ groups:
           summary: "The disk of {{ $labels.instance }} cannot keep up with the ledger"
           description: Changes are accumulating in memory faster than the node can flush them. When they reach 2.2 times the flush threshold, the node stops applying log entries until the disk catches up. Raise `--write-bytes-per-second` or use a faster disk.
       - alert: SeriatimDiskFills
-        # see: [pruning](../runbooks/pruning.md)
+        # see: [full disks](../runbooks/full-disks.md)
         expr: seriatim_disk_available_bytes < 0.15 * seriatim_disk_capacity_bytes
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
-          description: Free some space or enlarge the disk. A full disk stops its node, and all nodes fill up together because they store the same data. While a majority of nodes is still running, you can also prune their history with `seriatim admin keep-history`.
+          description: Free some space or enlarge the disk. All nodes fill up together because they store the same data, and then refuse submissions. You can also prune their history with `seriatim admin keep-history`.
+      - alert: SeriatimDiskReserve
+        # see: [full disks](../runbooks/full-disks.md#make-room)
+        expr: seriatim_health_condition{condition="disk_reserve"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} is short of disk space, or refuses submissions because other nodes are"
+          description: Enlarge the volumes or free some space. Settlement stops while the voters with room are no majority, and resumes by itself.
+      - alert: SeriatimClockStep
+        # see: [wrong clocks](../runbooks/clocks.md#the-clocks-have-stepped)
+        expr: seriatim_health_condition{condition="clock_step"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} has stepped by more than 45 minutes"
+          description: Log time ignores the step for 15 minutes, and then follows it irreversibly if most clocks agree. If the new time is wrong, correct the clocks before then.
+      - alert: SeriatimLogTimeAhead
+        # see: [wrong clocks](../runbooks/clocks.md#log-time-is-ahead-of-the-clocks)
+        expr: seriatim_health_condition{condition="log_time_ahead"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Log time is ahead of the clock of {{ $labels.instance }}"
+          description: Correct the clock if it is wrong. Otherwise, give every client the endpoints of at least two nodes, so that it can follow log time.
       - alert: SeriatimClockWrong
         expr: seriatim_clock_deviation_seconds > 1
         for: 2m
