@@ -25,8 +25,8 @@ pub const LEADERSHIP_BACKOFF_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of times that the election back-off doubles. With the default timers, this allows for syncs of
 /// about a minute.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
-/// The number of election timeouts without a leader after which a last-resort candidate campaigns, so that other voters
-/// can win first. It includes the extra timeout that those voters wait after seeing a longer log.
+/// The number of election timeouts without a leader or another candidate after which a last-resort candidate campaigns,
+/// so that other voters can win first. It includes the extra timeout that those voters wait after seeing a longer log.
 const LAST_RESORT_DELAY_ELECTION_TIMEOUTS: u32 = 5;
 /// The number of syncs for which the other voters wait for the target of a leadership transfer. The target must finish
 /// its current sync and store its vote, which takes two more.
@@ -57,6 +57,7 @@ struct BackoffState {
     vote_received_at: BTreeMap<NodeId, Instant>,
     /// When a part of a large entry last arrived.
     partial_entry_received_at: Option<Instant>,
+    /// If this node is a last-resort candidate, when it became one or last heard from another candidate.
     last_resort_candidate_since: Option<Instant>,
     /// When this node learned of a leadership transfer to another node, unless it has voted since.
     transfer_started_at: Option<Instant>,
@@ -177,6 +178,13 @@ impl ElectionBackoff {
         self.update(|state| state.last_resort_candidate_since = is_last_resort.then(Instant::now));
     }
 
+    /// Records a request for this node's vote. The candidate may win even if this node, with a longer log, refuses.
+    pub(crate) fn record_candidate(&self) {
+        self.update(|state| {
+            state.last_resort_candidate_since = state.last_resort_candidate_since.map(|_| Instant::now())
+        });
+    }
+
     pub(crate) fn is_last_resort_candidate(&self) -> bool {
         self.state.lock().last_resort_candidate_since.is_some()
     }
@@ -288,5 +296,7 @@ mod tests {
         tokio::time::advance(SECOND * 60).await;
         let delays = [0, 3, 4].map(|silence| election_backoff.campaign_delay(SECOND * silence, Duration::ZERO));
         assert_eq!(delays, [4, 1, 0].map(|seconds| Some(SECOND * seconds)));
+        election_backoff.record_candidate();
+        assert_eq!(election_backoff.campaign_delay(Duration::MAX, Duration::ZERO), Some(SECOND * 4));
     }
 }

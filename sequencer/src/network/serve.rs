@@ -62,6 +62,9 @@ pub(crate) async fn handle_vote(
     if is_transfer && current_vote.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term) {
         request.leadership_transfer_from = Some(current_vote);
     }
+    if !is_pre_vote {
+        election_backoff.record_candidate();
+    }
     let response = if is_pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };
     let mut response = response.map_err(node_stopped_error)?;
     // Deny pre-votes while a large entry is arriving, because that entry may be delaying the leader's heartbeats to the
