@@ -19,7 +19,7 @@ use super::decision::{
     decide_leader_action,
 };
 use super::trial::{self, DelayReport};
-use super::{Leadership, stall_timeout};
+use super::{Leadership, stall_timeout, transfer_timeout};
 use crate::network::shared_link_transfer_time;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
@@ -50,9 +50,14 @@ pub(super) async fn monitor_leader_progress(leadership: &Leadership) {
 /// Never returns.
 async fn step_down_when_stalled(leadership: &Leadership, term: u64, observations: &watch::Sender<LeaderObservations>) {
     let mut samples = observations.subscribe();
-    let transfers = leadership.sequencer.watch_leadership_transfers();
-    // Stop once this leader is handing over, because a trial would delay the voters' votes.
-    while samples.changed().await.is_ok() && transfers.has_changed().is_ok_and(|has_started| !has_started) {
+    let mut transfers = leadership.sequencer.watch_leadership_transfers();
+    while samples.changed().await.is_ok() {
+        // Pause while this leader is handing over, because a trial would delay the voters' votes. The request of the
+        // transfer that made this node the leader can still arrive, and does not count.
+        if transfers.has_changed().unwrap_or(false) && *transfers.borrow_and_update() != Some(leadership.sequencer.id())
+        {
+            sleep(transfer_timeout(leadership) * 2).await;
+        }
         let LeaderAction::RunReplicationTrial(plan) = decide_leader_action(&samples.borrow()) else { continue };
         let trial = Some(trial::run_on_all_voters(leadership, plan).await);
         // Wait for fresh samples, because a cluster-wide stall may have ended while the voters exchanged test data.
