@@ -46,6 +46,8 @@ pub use crate::replica_options::ScrubOptions;
 
 /// The minimum interval between log messages about a repair's progress.
 const REPAIR_PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(3);
+/// The maximum number of forced repairs in a row. The replacement tables can become corrupt before the replica serves.
+const CONSECUTIVE_FORCED_REPAIRS_MAX: u32 = 3;
 
 /// A node's corruption findings, scrub progress and repair state. The state survives restarts of the replica within one
 /// process, and clones share it.
@@ -85,6 +87,8 @@ struct IntegrityState {
     table_store: Option<Weak<dyn KvStore>>,
     /// The number of planned repairs that were abandoned since the last successful repair.
     abandoned_repair_count: u32,
+    /// The number of forced repairs since the replica last started to serve.
+    forced_repair_count: u32,
     /// The holder and expiry time of the repair lease, which allows one node at a time to stop for a planned repair.
     repair_lease: Option<(NodeId, Instant)>,
     /// The peer connections that respond to other nodes' probes during a repair, while the replica is not running.
@@ -134,6 +138,7 @@ impl IntegrityTracker {
     #[must_use]
     pub fn try_schedule_repair(&self, reason: &StopReason) -> bool {
         if self.can_repair(reason) {
+            self.state().forced_repair_count += 1;
             self.0.pending_repair.send_replace(Some(RepairMode::Forced));
             return true;
         }
@@ -145,7 +150,7 @@ impl IntegrityTracker {
     pub(crate) fn can_repair(&self, reason: &StopReason) -> bool {
         matches!(reason, StopReason::CorruptTables(_))
             && self.has_corrupt_tables()
-            && self.pending_repair() != Some(RepairMode::Forced)
+            && self.state().forced_repair_count < CONSECUTIVE_FORCED_REPAIRS_MAX
     }
 
     /// Whether the node has stopped participating in consensus in order to repair its tables.

@@ -389,6 +389,7 @@ impl IntegrityTracker {
     /// Clears the pending repair. Called only once the new replica serves requests, so that no probe fails after a
     /// repair.
     pub(crate) fn clear_pending_repair(&self) {
+        self.state().forced_repair_count = 0;
         self.0.pending_repair.send_replace(None);
     }
 
