@@ -40,6 +40,8 @@ pub(crate) struct ElectionBackoff {
     vote_timeout: Duration,
     last_resort_campaign_delay: Duration,
     receive_idle_timeout: Duration,
+    /// The time without a leader after which this node grants pre-votes. openraft's lease is much shorter.
+    pre_vote_silence: Duration,
     state: Mutex<BackoffState>,
     /// Notified whenever the campaign deadline may have changed.
     pub(crate) changed: Notify,
@@ -71,6 +73,7 @@ impl ElectionBackoff {
             vote_timeout: options.vote_timeout(),
             last_resort_campaign_delay: options.election_timeout_max * LAST_RESORT_DELAY_ELECTION_TIMEOUTS,
             receive_idle_timeout: options.heartbeat_pause_for_election(),
+            pre_vote_silence: options.election_timeout_min * 5 / 6,
             state: Mutex::default(),
             changed: Notify::new(),
         }
@@ -163,9 +166,11 @@ impl ElectionBackoff {
         self.update(|state| state.partial_entry_received_at = Some(Instant::now()));
     }
 
-    /// Whether a large entry is arriving, which shows that the leader is running.
-    pub(crate) fn is_receiving_large_entry(&self) -> bool {
-        self.state.lock().partial_entry_received_at.is_some_and(|at| at.elapsed() < self.receive_idle_timeout)
+    /// Whether the leader is probably running, although its heartbeats may not reach a candidate. It is if a large entry
+    /// is arriving, or if this node's own election timeout is not about to expire.
+    pub(crate) fn is_leader_running(&self, leader_silence: Duration) -> bool {
+        leader_silence < self.pre_vote_silence
+            || self.state.lock().partial_entry_received_at.is_some_and(|at| at.elapsed() < self.receive_idle_timeout)
     }
 
     /// Records that leadership is being transferred to `target`, with which this node must not compete.
@@ -257,6 +262,15 @@ mod tests {
             tokio::time::advance(Duration::from_millis(expected_ms)).await;
             assert_eq!(delay(), Some(Duration::ZERO));
         }
+    }
+
+    #[test]
+    fn the_leader_counts_as_running_until_shortly_before_the_election_timeout() {
+        let election_backoff = ElectionBackoff::new(&SequencerOptions::new(1));
+        let is_running = |silence_ms| election_backoff.is_leader_running(Duration::from_millis(silence_ms));
+        assert_eq!([0, 505, 600].map(is_running), [true, true, false]);
+        election_backoff.record_partial_entry();
+        assert!(is_running(600));
     }
 
     #[test]

@@ -438,7 +438,7 @@ impl Sequencer {
         let raft = &self.0.raft;
         match method {
             Method::RaftAppend => serve::handle_append(raft, &self.0.log, body).await,
-            Method::RaftVote => serve::handle_vote(raft, &self.0.log.election_backoff, body).await,
+            Method::RaftVote => serve::handle_vote(self, body).await,
             Method::RaftTransferLeader => serve::handle_transfer_leader(self, body).await,
             Method::RaftSnapshotChunk => self.0.snapshot_receiver.handle_request(body).await,
             Method::ReadIndex => {

@@ -11,7 +11,6 @@ use seams::{CallError, Duplex};
 use tokio::time::sleep;
 
 use crate::config::TypeConfig;
-use crate::elections::ElectionBackoff;
 use crate::encoding::{self, AppendResponse, DecodeError, EncodedForm, VoteMessage};
 use crate::log_store::LogStoreInner;
 use crate::sequencer::Sequencer;
@@ -50,11 +49,8 @@ pub(crate) async fn handle_append(raft: &Raft, log: &LogStoreInner, body: Bytes)
     Ok(encoding::encode(&AppendResponse::new(&result, last)))
 }
 
-pub(crate) async fn handle_vote(
-    raft: &Raft,
-    election_backoff: &ElectionBackoff,
-    body: Bytes,
-) -> Result<Bytes, CallError> {
+pub(crate) async fn handle_vote(sequencer: &Sequencer, body: Bytes) -> Result<Bytes, CallError> {
+    let (raft, election_backoff) = (sequencer.raft(), &sequencer.log().election_backoff);
     let VoteMessage { is_pre_vote, is_leadership_transfer: is_transfer, mut request } = decode_request(&body)?;
     // Accept a leadership transfer only for the term directly after the current leader's, because the message does not
     // say which leader started the transfer.
@@ -67,9 +63,7 @@ pub(crate) async fn handle_vote(
     }
     let response = if is_pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };
     let mut response = response.map_err(node_stopped_error)?;
-    // Deny pre-votes while a large entry is arriving, because that entry may be delaying the leader's heartbeats to the
-    // candidate.
-    response.vote_granted &= !(is_pre_vote && election_backoff.is_receiving_large_entry());
+    response.vote_granted &= !(is_pre_vote && election_backoff.is_leader_running(sequencer.leader_silence()));
     Ok(encoding::encode(&response))
 }
 
