@@ -73,6 +73,7 @@ impl Client {
     #[must_use]
     pub fn now(&self) -> LogTime {
         let skew_ms = self.inner.ledger_time.skew_ms.load(Ordering::Relaxed);
+        let skew_ms = if is_injected(InjectedBug::TodayByLocalClock) { 0 } else { skew_ms };
         LogTime::from_unix_millis(self.inner.clock.unix_millis().saturating_add_signed(skew_ms))
     }
 
