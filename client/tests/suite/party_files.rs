@@ -54,7 +54,7 @@ fn a_party_file_has_owner_only_permissions_and_can_be_moved_with_its_keys() {
 }
 
 #[test]
-fn a_party_file_with_a_bom_crlf_or_utf16_is_read_and_updated() {
+fn a_party_file_with_a_bom_other_line_ends_or_utf16_is_read_and_updated() {
     let (_directory, path, mut file) = saved_party_file();
     let text = format!("\u{feff}{}", fs::read_to_string(&path).unwrap().replace("= 1\n", "= 1 # ours\n"))
         .replace('\n', "\r\n");
@@ -67,6 +67,8 @@ fn a_party_file_with_a_bom_crlf_or_utf16_is_read_and_updated() {
         assert_eq!(PartyFile::load(&path).unwrap(), file);
         assert!(fs::read_to_string(&path).unwrap().contains("# ours\r\n"));
     }
+    fs::write(&path, text.replace('\n', "")).unwrap();
+    assert_eq!(PartyFile::open(&path).unwrap(), original);
     assert!(file.open_keys().is_err());
     assert_eq!(file.available_keys().unwrap().len(), 1);
 }

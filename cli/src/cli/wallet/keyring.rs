@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Error, bail, ensure};
-use client::party_file::{KeySource, PartyFile, PartyFileFault, UnfinishedChange, is_policy_key, retired_keys};
+use client::party_file::{
+    KeySource, PartyFile, PartyFileFault, UnfinishedChange, is_policy_key, is_unrelated_file, retired_keys,
+};
 use client::{Client, Consistency, Key, KeySigner, PolicySigner, PolicyStatus, Signer};
 use ledger::policy::{Policy, PolicyChange, PolicyRecord, PublicKey, SignedPolicyChange};
 use ledger::{Party, Signature};
@@ -279,6 +281,14 @@ impl Keyring {
         }
         match (self.available_keys.last(), self.policy_status.id()) {
             (Some(key), Some(id)) if unavailable_reasons.is_empty() && !policy.keys().contains(&key.public_key()) => {
+                if let KeySource::File(path) = &key.source
+                    && is_unrelated_file(&PartyFile::beside(path))
+                {
+                    bail!(
+                        "{} is empty or is not a party file, so the party's current keys are unknown. Restore it from a backup",
+                        PartyFile::beside(path).display()
+                    );
+                }
                 bail!(
                     "the key {} is retired, or not active yet: version {} of the party's signing policy does not include \
                  it. Use a party file that lists the current keys (`policy attach` adds them), or have their holders \

@@ -21,7 +21,7 @@ const HEADER_COMMENT: &str = "# A Seriatim party file. Keep it private, and back
 #[must_use]
 pub fn is_party_file(path: &Path) -> bool {
     let names_party = |line: &str| line.split_once('=').is_some_and(|(name, _)| name.trim() == "party");
-    read_if_regular_file(path).is_some_and(|text| text.lines().any(names_party))
+    read_if_regular_file(path).is_some_and(|text| text.split(['\r', '\n']).any(names_party))
 }
 
 pub(super) fn parse(text: &str, directory: &Path) -> Result<PartyFile, String> {
@@ -76,7 +76,7 @@ pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<St
     if old.party != new.party {
         return Err(format!("the file belongs to another party, {}: choose a different name", old.party.address()));
     }
-    let mut file = parse_document(&text.replace("\r\n", "\n"))?;
+    let mut file = parse_document(text)?;
     if new.ledger != old.ledger {
         set_field(&mut file, "ledger", new.ledger.map(|ledger| ledger.to_string().into()));
     }
@@ -121,6 +121,7 @@ pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<St
 }
 
 fn parse_document(text: &str) -> Result<DocumentMut, String> {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     text.parse().map_err(|error: TomlError| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         format!("line {} is not valid TOML: {}", before.filter(|byte| *byte == b'\n').count() + 1, error.message())
