@@ -76,7 +76,7 @@ pub use transaction::swap::{SwapAcceptance, SwapFault, SwapOffer, SwapShare};
 pub use transaction::text::{ReferenceFault, ReferenceForms, look_alike, plain_text, quoted_text, visible_text};
 pub use transaction::total::Total;
 #[doc(hidden)]
-pub use verification::audit::{ArchiveAudit, AuditProgress};
+pub use verification::audit::{ArchiveAudit, AuditEnd, AuditProgress};
 pub use verification::audit::{
     Audit, AuditFault, AuditOptions, AuditReport, AuditStart, DismissedProvers, NodeLie, ProverRemoval, Replayed,
     UnprovedVerdict, compare, replay_batch,

@@ -32,6 +32,8 @@ pub struct ProofCoverage {
     pub incarnation_first_batch: u64,
     /// The last batch that the archive has confirmed; `None` if pruning does not wait for an archive.
     pub last_archived_batch: Option<u64>,
+    /// The id of the repository that is the ledger's archive; `None` until one confirms a batch under protocol 13.
+    pub archive_id: Option<u64>,
 }
 
 impl ProofCoverage {

@@ -19,6 +19,7 @@
 //! | 10 | pruning waits for required provers; a new prover key cannot skip a refuted or inconclusive batch |
 //! | 11 | parties can have signing policies |
 //! | 12 | the attested position never skips an unproved batch; pruning can wait for the archive |
+//! | 13 | the ledger records which repository is its archive |
 
 use std::fmt;
 
@@ -32,7 +33,7 @@ impl Protocol {
     /// The version with which every ledger starts.
     pub const FIRST: Self = Self(1);
     /// The newest version that this binary supports.
-    pub const NEWEST: Self = Self(12);
+    pub const NEWEST: Self = Self(13);
     /// From this version on, bundles are compressed ([`crate::bundle::pack`]).
     pub const PACKED: Self = Self(3);
     /// From this version on, terms that have settled can neither settle nor be proposed again
@@ -61,6 +62,9 @@ impl Protocol {
     /// From this version on, the ledger tracks exactly which batches have been proved, and pruning can wait for the
     /// archive.
     pub const COVERAGE: Self = Self(12);
+    /// From this version on, the ledger records which repository is its archive, and ignores all others.
+    #[doc(hidden)]
+    pub const ARCHIVE_ID: Self = Self(13);
 
     /// The version with this number; `None` for 0.
     #[must_use]

@@ -145,5 +145,10 @@ pub fn request_limits() -> Vec<Limit> {
             description: "Holdings per page",
         },
         Limit { name: "proposals_page_max", value: Count(state::PROPOSALS_MAX), description: "Proposals per page" },
+        Limit {
+            name: "references_per_lookup_max",
+            value: Count(proto::convert::REFERENCES_PER_LOOKUP_MAX),
+            description: "References per lookup",
+        },
     ]
 }

@@ -17,7 +17,7 @@ use ledger::signature::SigningKey;
 use ledger::{Head, SignedHead};
 use seams::{Address, Compute, OpaqueArc, TaskGroup, compiled_once, offload};
 use sequencer::{EntryId, MemberFault, NodeId, Sequencer};
-use state::{ArchiveConfirmation, LedgerState, RestoreHoldUpdate, StateFault};
+use state::{ArchiveClaim, ArchiveConfirmation, LedgerState, RestoreHoldUpdate, StateFault};
 use storage::{LogEngine, LogMetrics, SnapshotSource, Table};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -321,14 +321,14 @@ impl Replica {
     pub(crate) async fn confirm_archive(
         &self,
         confirmation: ArchiveConfirmation,
+        claim: Option<ArchiveClaim>,
         deadline: Instant,
     ) -> Result<(), gateway::ConfigureFault> {
-        gateway::commit_non_batch_entry(
-            &self.0.dependencies,
-            gateway::ForwardRequest::ConfirmArchive(confirmation),
-            deadline,
-        )
-        .await
+        let request = match claim {
+            Some(claim) => gateway::ForwardRequest::ClaimArchive(confirmation, claim),
+            None => gateway::ForwardRequest::ConfirmArchive(confirmation),
+        };
+        gateway::commit_non_batch_entry(&self.0.dependencies, request, deadline).await
     }
 
     /// Commits an attestation to the log.

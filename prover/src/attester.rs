@@ -114,7 +114,7 @@ pub struct AttesterDependencies {
     pub checks_synchronously: bool,
     /// The provers from which a checkpoint is downloaded if the nodes have pruned a needed batch.
     pub checkpoint_sources: Vec<Arc<dyn CheckpointSource>>,
-    /// The archive from which pruned batches are read.
+    /// The archive from which pruned batches and stored checkpoints are read.
     pub log_archive: Option<Arc<dyn LogArchive>>,
 }
 
@@ -173,6 +173,7 @@ pub enum AttesterFault {
 /// A running prover. Dropping it has the same effect as a crash.
 #[derive(Debug)]
 pub struct Attester {
+    key: SigningKey,
     shared_state: Arc<ProverState>,
     directory: ProverDirectory,
     stop_sender: watch::Sender<bool>,
@@ -209,7 +210,7 @@ impl Attester {
         let shared_state = Arc::new(ProverState::default());
         let jobs = batch_checker::start(&options, &dependencies, files.clone(), Arc::clone(&shared_state))
             .map_err(io("starting the prover's thread"))?;
-        let (stop, stopped) = watch::channel(false);
+        let (key, (stop, stopped)) = (options.key.clone(), watch::channel(false));
         let follow_task = session::follow_ledger(
             options,
             cluster_client,
@@ -222,6 +223,7 @@ impl Attester {
         let head_comparison_task =
             seams::tasks::spawn(heads::compare_heads_periodically(nodes, Arc::clone(&shared_state)));
         Ok(Self {
+            key,
             ledger_follower_task: seams::tasks::spawn(follow_task),
             head_comparison_task,
             shared_state,
@@ -236,15 +238,16 @@ impl Attester {
     /// # Errors
     /// The directory cannot be read, or too many checkpoints are being exported (`ResourceBusy`).
     pub fn newest_checkpoint(&self) -> std::io::Result<Option<std::fs::File>> {
-        self.directory.newest_checkpoint(u64::MAX)
+        self.directory.newest_checkpoint(u64::MAX, None)
     }
 
-    /// Opens the newest checkpoint from which `batch` can be replayed.
+    /// Opens the newest checkpoint from which `batch` can be replayed. If `is_signed` is set, the prover's
+    /// [signature](client::archive::CheckpointSignature) follows the content.
     ///
     /// # Errors
     /// Fails for the same reasons as [`Self::newest_checkpoint`].
-    pub fn checkpoint_before(&self, batch: u64) -> std::io::Result<Option<std::fs::File>> {
-        self.directory.newest_checkpoint(batch)
+    pub fn checkpoint_before(&self, batch: u64, is_signed: bool) -> std::io::Result<Option<std::fs::File>> {
+        self.directory.newest_checkpoint(batch, is_signed.then(|| self.key.clone()))
     }
 
     /// Returns the prover's counters, and its lag behind the ledger.

@@ -4,7 +4,8 @@
 use std::collections::HashSet;
 
 use checker::{Chunk, Finding};
-use z3::ast::Bool;
+use z3::ast::{Bool, Int};
+use z3::{SatResult, Solver};
 
 use crate::abstraction::{
     ObligationSubject, ProofObligation, conflicting_transaction, for_each_obligation, outcome_name,
@@ -42,16 +43,33 @@ pub fn lemma_files() -> Vec<SmtFile> {
     files.collect()
 }
 
+/// The two files of a whole batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BatchFiles {
+    /// All obligations of the batch in one formula.
+    pub proof: SmtFile,
+    /// Shows that the facts in `proof` can all be true, because contradictory facts would also give `unsat`. `None` if
+    /// they cannot.
+    pub facts: Option<SmtFile>,
+}
+
 /// Exports a whole batch as one SMT-LIB formula with its actual amounts and log positions, without using windows or
 /// patterns. Calls `progress` with the number of obligations written so far and the total number.
 ///
 /// # Errors
 /// The evidence is too malformed for all of its obligations to be extracted.
-pub fn batch_file(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<SmtFile, Finding> {
+pub fn batch_files(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<BatchFiles, Finding> {
     let (index, mut instances) = (BatchIndex::from_chunks(chunks)?, Vec::new());
     for_each_obligation(&index, chunks, false, &mut |instance| instances.push(instance.clone()))?;
     let batch = chunks.first().map_or(0, |chunk| chunk.batch);
-    let mut script = SmtScript::new("QF_LIA", &format!("Batch {batch}: is any claim about it wrong?"));
+    let head = chunks.last().and_then(|chunk| chunk.head).map(|head| head.hash().to_string()).unwrap_or_default();
+    let identity = format!("Head: {head}\nEvidence digest: {}", Chunk::digest(chunks.iter().copied()));
+    let title = format!(
+        "Batch {batch}: is any claim about it wrong?\n{identity}\nAn attestation of this batch lists the same digest. To \
+         regenerate this file, run `seriatim proof show {batch} --smt-lib DIRECTORY`.\nWithout the last assertion, the answer \
+         must be sat, because contradictory facts would prove anything. facts-{batch}.smt2 checks that."
+    );
+    let (mut script, mut facts) = (SmtScript::new("QF_LIA", &title), Formula::default());
     for transaction in 0..index.transactions.len() {
         script.add_comment(&describe_transaction(&index, transaction));
     }
@@ -63,10 +81,35 @@ pub fn batch_file(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<
         let names = SymbolNames { prefix: format!("o{number}_"), transaction_symbols: transactions.collect() };
         script.lines.push(String::new());
         script.add_comment(&describe_obligation(&index, instance));
-        script.add_formula(&names.prefix, &encode_with_names(instance, &names), &[]);
+        let formula = encode_with_names(instance, &names);
+        script.add_formula(&names.prefix, &formula, &[]);
+        facts.declarations.extend(formula.declarations);
+        facts.assertions.extend(formula.assertions);
         progress(number + 1, instances.len());
     }
-    Ok(script.finish(format!("batch-{batch}")))
+    let title = format!("Batch {batch}: do these values violate any fact in batch-{batch}.smt2?\n{identity}");
+    let facts = satisfying_values(&facts, &title).map(|script| script.finish(format!("facts-{batch}")));
+    Ok(BatchFiles { proof: script.finish(format!("batch-{batch}")), facts })
+}
+
+/// Defines every symbol as a value that satisfies the formula's assertions, and asks whether any assertion is false.
+/// Like every other file, the result is thus `unsat` if all is well. Returns `None` if there are no such values.
+fn satisfying_values(facts: &Formula, title: &str) -> Option<SmtScript> {
+    let (solver, mut script) = (Solver::new(), SmtScript::new("QF_LIA", title));
+    facts.assertions.iter().for_each(|fact| solver.assert(fact));
+    let model = (solver.check() == SatResult::Sat).then(|| solver.get_model())??;
+    for declaration in &facts.declarations {
+        let (name, sort) = declaration.strip_prefix("(declare-const ")?.strip_suffix(')')?.split_once(' ')?;
+        let value = match sort {
+            "Bool" => model.eval(&Bool::new_const(name), true)?.to_string(),
+            _ => model.eval(&Int::new_const(name), true)?.to_string(),
+        };
+        script.add_command(format!("(define-fun {name} () {sort} {value})"));
+    }
+    let mut seen = HashSet::new();
+    let texts = facts.assertions.iter().map(to_smtlib).filter(|text| seen.insert(text.clone()));
+    script.violations.extend(texts.map(|text| format!("\n  (not {text})")));
+    Some(script)
 }
 
 /// Exports one SMT-LIB file per pattern in the batch. Each file is named after the pattern's digest, as listed in
@@ -200,7 +243,7 @@ impl SmtScript {
         let goal = match self.violations.as_slice() {
             [] => "false".to_owned(),
             [only] => only.clone(),
-            several => format!("(or {})", several.join(" ")),
+            several => format!("(or {})", several.join(" ").replace(" \n", "\n")),
         };
         SmtFile { name, text: format!("{}\n\n(assert {goal})\n(check-sat)\n", self.lines.join("\n")) }
     }

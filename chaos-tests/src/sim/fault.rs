@@ -114,6 +114,12 @@ pub enum SimFault {
     StepAllClocks,
     /// The disk of one node or of all nodes is nearly full for a while. No node may use up the remaining space.
     LimitSpace,
+    /// The batches and attestations that the backup process receives from one node are corrupt.
+    CorruptCopies,
+    /// Old objects in the archive are lost or corrupt, until an operator puts them back.
+    DamageArchive,
+    /// A second repository retains the log, continuously or in a single run.
+    SecondRepository,
 }
 
 impl SimFault {
@@ -146,7 +152,15 @@ impl SimFault {
     /// Whether this fault occurs only in simulations with an archive.
     #[must_use]
     pub const fn needs_archive(self) -> bool {
-        matches!(self, Self::ReplaceProverKey | Self::EraseProver | Self::InterruptArchive)
+        matches!(
+            self,
+            Self::ReplaceProverKey
+                | Self::EraseProver
+                | Self::InterruptArchive
+                | Self::CorruptCopies
+                | Self::DamageArchive
+                | Self::SecondRepository
+        )
     }
 
     /// Whether this fault needs neither desks nor an archive.

@@ -296,7 +296,10 @@ impl SimNemesis {
             | SimFault::RaiseProtocol
             | SimFault::ReplaceProverKey
             | SimFault::EraseProver
-            | SimFault::InterruptArchive => false,
+            | SimFault::InterruptArchive
+            | SimFault::CorruptCopies
+            | SimFault::DamageArchive
+            | SimFault::SecondRepository => false,
         }
     }
 

@@ -69,6 +69,14 @@ impl Observations {
         restored
     }
 
+    /// Makes the governance model start from a restored state, because earlier changes were signed for another cluster.
+    pub(super) fn skip_to_restored_settings(&self, state: &state::LedgerState) {
+        let Some(settings) = state.governed_settings() else { return };
+        self.replay.lock().governance = None;
+        self.replay([0; 16]);
+        self.replay.lock().governance = Some(GovernanceModel::starting_at(state.head(), settings));
+    }
+
     /// Records the batches that a replica applies, until the replica stops.
     pub async fn follow_replica(self, id: NodeId, replica: Replica) {
         let mut heads = replica.watch_heads();
@@ -110,6 +118,14 @@ impl Observations {
         let mut replay = self.replay.lock();
         let state = replica.state();
         let signed = state.governed_settings();
+        // A restored node is a member before the governors approve it, but applies nothing.
+        if signed
+            .as_ref()
+            .zip(state.disk_registry())
+            .is_some_and(|(it, own)| it.incarnation != *own.incarnation.as_bytes())
+        {
+            return;
+        }
         let Some(model) = replay.governance.as_mut().filter(|it| it.has_governors() || signed.is_some()) else {
             return;
         };

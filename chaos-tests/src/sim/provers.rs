@@ -376,7 +376,7 @@ fn falsify_first_outcome(record: Bytes) -> Bytes {
 
 /// Flips a bit in a signature of the batch's first transaction. Heads do not cover signatures, so they do not reveal
 /// the change.
-fn corrupt_signature(record: Bytes) -> Bytes {
+pub(super) fn corrupt_signature(record: Bytes) -> Bytes {
     let corrupted = || {
         let batch = from_slice::<BatchRecord>(&record).ok()?;
         let (_, claim) = batch.transactions(&Limits::V1).ok()?.first()?.signatures_to_verify().next()?;

@@ -32,6 +32,11 @@ fn the_archive_stays_complete_through_every_kind_of_recovery() {
         "a prover downloads a checkpoint",
         "a prover returns to a gap",
         "the archive is interrupted",
+        "the backup process receives a corrupt batch",
+        "old objects are damaged",
+        "a second repository retains the log",
+        "a ledger is restored",
+        "a governed ledger is restored",
     ] {
         assert!(reports.iter().any(|report| report.tallies.contains_key(tally)), "in no seed {tally}");
     }

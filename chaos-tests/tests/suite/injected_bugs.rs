@@ -295,6 +295,9 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::SkippedBatchesAttested
         | InjectedBug::UnarchivedBatchesPruned
         | InjectedBug::ArchiveGapConfirmed
+        | InjectedBug::UnverifiedCopyArchived
+        | InjectedBug::SecondRepositoryConfirms
+        | InjectedBug::DamagedArchiveNotRepaired
         | InjectedBug::NeededCheckpointDeleted
         | InjectedBug::AttestedWithoutCheckpoint
         | InjectedBug::LateAttestationIgnored

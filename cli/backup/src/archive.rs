@@ -7,9 +7,10 @@ mod search;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use client::Numbered;
-use client::archive::{ArchiveContents, ArchiveReadFuture, LogArchive};
+use client::archive::{ArchiveContents, ArchiveReadFuture, LogArchive, StoredCheckpoint};
 use futures::FutureExt;
 use ledger::batch::BatchRecord;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
@@ -32,13 +33,16 @@ impl ArchiveReader {
     /// Creates a reader without accessing the repository.
     #[must_use]
     pub fn new(repository: Repository) -> Self {
-        Self { catalog: Mutex::new(LogCatalog::new(repository.clone(), None)), repository }
+        Self { catalog: Mutex::new(LogCatalog::new(repository.clone(), false)), repository }
     }
 
-    /// Creates a reader that ignores the index entries of deleted objects. `log` lists the batch ranges of the log
-    /// objects that still exist.
-    pub(crate) fn with_existing_log_objects(repository: Repository, log: Vec<(u64, u64)>) -> Self {
-        Self { catalog: Mutex::new(LogCatalog::new(repository.clone(), Some(log))), repository }
+    /// Creates a reader that treats lost and corrupt objects as gaps.
+    pub(crate) fn skipping_damaged_objects(repository: Repository) -> Self {
+        Self { catalog: Mutex::new(LogCatalog::new(repository.clone(), true)), repository }
+    }
+
+    pub(crate) async fn end_of_object(&self, batch: u64) -> Result<u64, Problem> {
+        self.read_with_refresh(move |catalog| catalog.end_of_object(batch).boxed()).await
     }
 
     /// Runs `read` on the cached index. If an object is missing, reloads the index and retries once, because the writer
@@ -80,6 +84,10 @@ impl LogArchive for ArchiveReader {
 
     fn read_subtree_hashes(&self, requested: BTreeSet<Subtree>) -> ArchiveReadFuture<'_, SubtreeHashes> {
         self.read_with_refresh(move |catalog| catalog.subtree_hashes(requested.clone()).boxed()).boxed()
+    }
+
+    fn download_checkpoint<'a>(&'a self, checkpoint: StoredCheckpoint, file: &'a Path) -> ArchiveReadFuture<'a, ()> {
+        async move { self.repository.download_checkpoint(checkpoint, file).await.map_err(to_problem) }.boxed()
     }
 }
 

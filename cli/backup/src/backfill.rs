@@ -1,64 +1,78 @@
 //! Fills gaps in the archived log from the repository's own snapshots, and from the previous repository.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use client::Numbered;
-use client::archive::{ArchiveContents, LogArchive};
+use client::archive::LogArchive;
 use futures::{StreamExt, stream};
 use ledger::coverage::{BatchSet, ProofCoverage};
 use ledger::identifier::canonical_bytes;
+use node::backup::{BackupFault, verify_signatures};
 use proto::{Problem, ProblemKind};
+use seams::Compute;
 use seams::scratch::ScratchDirectory;
 use state::{ATTESTATIONS_MAX, LedgerState};
 
-use crate::log::{LogObject, batches_in_objects};
-use crate::retention::saturating_millis;
-use crate::{
-    ArchiveReader, BackupPlan, LogRetention, RecoveryTarget, Repository, RepositoryFault, SnapshotName, assemble_backup,
-};
+use crate::copies::find_invalid_signature;
+use crate::identity::hash_location;
+use crate::log::{LogObject, ObjectRequest};
+use crate::{ArchiveReader, RecoveryTarget, Repository, RepositoryFault, SnapshotName, assemble_backup};
 
 /// The directory that records which snapshots and previous repositories have been searched for missing batches, so that
 /// none is downloaded twice.
 ///
 /// Each record is an empty object whose name consists of two numbers. For a snapshot, they are its last and first
-/// batch. For a previous repository, they are 0 and the hash of its location.
+/// usable batch. For a previous repository, they are 0 and the hash of its location.
 const SEARCHED_BACKFILL_SOURCES_DIRECTORY: &str = "searched";
+
+/// The maximum number of batches at which two repositories are compared, if the newest common batches are unreadable.
+const COMPARED_BATCHES_MAX: usize = 1_024;
 
 /// The repository that held the ledger's log before a restore, or before a change of bucket or key.
 #[derive(Debug, Clone)]
-pub struct PreviousRepository {
-    /// The previous repository's directory or URL.
-    pub location: String,
-    /// The file with the previous repository's encryption key.
-    pub key_file: Option<PathBuf>,
+pub enum PreviousRepository {
+    /// A repository that is opened only if it is needed.
+    At {
+        /// The repository's directory or URL.
+        location: String,
+        /// The file with the repository's encryption key.
+        key_file: Option<PathBuf>,
+    },
+    /// A repository that is already open, such as a simulated one.
+    Open(Repository),
+}
+
+impl PreviousRepository {
+    fn location(&self) -> &str {
+        match self {
+            Self::At { location, .. } => location,
+            Self::Open(repository) => &repository.location,
+        }
+    }
+
+    async fn open(&self) -> Result<Repository, RepositoryFault> {
+        match self {
+            Self::At { location, key_file } => Repository::open(location, key_file.as_deref()).await,
+            Self::Open(repository) => Ok(repository.clone()),
+        }
+    }
+}
+
+/// A previous repository whose log has been copied.
+#[derive(Debug, Clone)]
+pub(crate) struct CopiedRepository {
+    pub(crate) repository: Repository,
+    /// The last batch that belongs to the history of both repositories.
+    pub(crate) last_shared_batch: u64,
+    /// The repository's ids, if it belongs to the running cluster. The new repository may then replace it as the
+    /// archive.
+    pub(crate) archive_ids: Option<BTreeSet<u64>>,
 }
 
 impl Repository {
-    /// Returns the batches, up to batch `newest`, that are missing from the stored log although the retention settings
-    /// require them.
-    pub(crate) async fn missing_batches(
-        &self,
-        plan: &BackupPlan,
-        log: &[(u64, u64)],
-        newest: u64,
-        now_ms: u64,
-    ) -> Result<BatchSet, RepositoryFault> {
-        let first_required_batch = match (plan.log_retention, plan.retention, log.first()) {
-            (None, Some(_), _) => return Ok(BatchSet::default()),
-            (Some(LogRetention::Period(retention)), _, Some(oldest))
-                if self
-                    .log_object_ends_at_or_before(*oldest, now_ms.saturating_sub(saturating_millis(retention)))
-                    .await? =>
-            {
-                oldest.0
-            }
-            _ => 1,
-        };
-        Ok(BatchSet::from(first_required_batch..=newest).difference(&batches_in_objects(log)))
-    }
-
     /// Returns the snapshots that may contain missing batches, each paired with the batches that it may contain.
     pub(crate) async fn unsearched_snapshots(
         &self,
@@ -86,6 +100,7 @@ impl Repository {
         source: &Self,
         last: u64,
         missing: &mut BatchSet,
+        compute: &Arc<dyn Compute>,
     ) -> Result<(), RepositoryFault> {
         let mut result = Ok(());
         for (snapshot, needed) in
@@ -93,11 +108,7 @@ impl Repository {
         {
             tracing::info!(snapshot = snapshot.batch, wanted = %needed, "searching a snapshot for batches that are missing from the log");
             // Continue after an error, so that one corrupt snapshot does not prevent searching the others.
-            result = result.and(
-                self.copy_from_snapshot(source, snapshot, &needed)
-                    .await
-                    .map(|copied| *missing = missing.difference(&copied)),
-            );
+            result = result.and(self.copy_from_snapshot(source, snapshot, &needed, missing, compute).await);
         }
         result
     }
@@ -107,7 +118,9 @@ impl Repository {
         source: &Self,
         snapshot: SnapshotName,
         needed: &BatchSet,
-    ) -> Result<BatchSet, RepositoryFault> {
+        missing: &mut BatchSet,
+        compute: &Arc<dyn Compute>,
+    ) -> Result<(), RepositoryFault> {
         let (backup, pin) =
             assemble_backup(source.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch)).await?;
         // Release the snapshot's deletion lock (pin) now, because a pin left behind by a failure would block the
@@ -122,62 +135,95 @@ impl Repository {
                 .await
                 .map_err(snapshot_search_problem)??,
         );
-        let available_batches = needed.intersection(&(state.earliest_evidence_batch()..=snapshot.batch).into());
-        for batches in available_batches.ranges() {
+        let read = async |request: &ObjectRequest| {
             let source = Arc::clone(&state);
             let record = move |batch| source.batch_for_provers(batch).map_err(snapshot_search_problem).transpose();
-            let records = stream::iter(batches.clone().map_while(record)).map(|it| it.map(Arc::unwrap_or_clone));
-            self.fill_gap(batches, records.boxed(), async |from| read_attestation_page(&state, from)).await?;
+            let records =
+                stream::iter(request.batches.clone().map_while(record)).map(|it| it.map(Arc::unwrap_or_clone));
+            let object = request.build(records.boxed(), async |from| read_attestation_page(&state, from)).await?;
+            let (object, defect) = find_invalid_signature(compute, object).await;
+            let batch = object.last_head().map_or(0, |head| head.batch);
+            defect.map_or(Ok(object), |reason| Err(BackupFault::SignatureFalse { batch, reason }.into()))
+        };
+        let mut first_usable = state.earliest_evidence_batch();
+        while let Some(batches) =
+            { needed.intersection(missing).intersection(&(first_usable..=snapshot.batch).into()).ranges().next() }
+        {
+            match self.fill_gap(batches, missing, &read).await {
+                Err(RepositoryFault::Backup(BackupFault::SignatureFalse { batch, reason })) => {
+                    tracing::error!(snapshot = snapshot.batch, reason, "a snapshot has a bad copy of a missing batch");
+                    first_usable = batch + 1;
+                }
+                result => result?,
+            }
         }
-        self.put_marker(SEARCHED_BACKFILL_SOURCES_DIRECTORY, (snapshot.batch, state.earliest_evidence_batch())).await?;
-        Ok(available_batches)
+        self.put_marker(SEARCHED_BACKFILL_SOURCES_DIRECTORY, (snapshot.batch, first_usable)).await
     }
 
-    /// Copies missing batches, and the records of the ledger's restores, from the previous repository. Once no batch is
-    /// missing, the previous repository is never opened again.
+    /// Copies missing batches, the provers' checkpoints and the records of restores from the previous repository. After
+    /// a complete copy, that repository is opened only if `is_needed` is set, and may have been deleted.
     pub(crate) async fn backfill_from_previous_repository(
         &self,
         previous: &PreviousRepository,
         cluster: &ProofCoverage,
-        missing: &mut BatchSet,
-    ) -> Result<(), RepositoryFault> {
-        let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(previous.location.as_bytes()).as_bytes();
-        let marker = (0, u64::from_le_bytes([a, b, c, d, e, f, g, h]));
-        if self.list_numbered_objects(SEARCHED_BACKFILL_SOURCES_DIRECTORY).await?.contains(&marker) {
-            return Ok(());
+        (missing, is_needed): (&mut BatchSet, bool),
+        compute: &Arc<dyn Compute>,
+    ) -> Result<Option<CopiedRepository>, RepositoryFault> {
+        let marker = (0, hash_location(previous.location()));
+        let was_copied = self.list_numbered_objects(SEARCHED_BACKFILL_SOURCES_DIRECTORY).await?.contains(&marker);
+        let copy = async {
+            match previous.open().await {
+                Err(RepositoryFault::NoRepository(_)) if was_copied => Ok(None),
+                source => {
+                    self.copy_from_previous_repository(source?, cluster, (missing, was_copied), compute).await.map(Some)
+                }
+            }
+        };
+        if was_copied && !is_needed {
+            return Ok(None);
         }
-        self.copy_from_previous_repository(previous, cluster, missing).await.map_err(|fault| {
+        let copied = copy.await.map_err(|fault| {
             let message = if let RepositoryFault::Node(problem) = fault { problem.message } else { fault.to_string() };
             let message = message.replace("--key-file", "--previous-key-file");
-            RepositoryFault::PreviousRepositoryUnusable(format!("{} cannot be continued: {message}", previous.location))
+            RepositoryFault::PreviousRepositoryUnusable(format!(
+                "{} cannot be continued: {message}",
+                previous.location()
+            ))
         })?;
-        if missing.is_empty() { self.put_marker(SEARCHED_BACKFILL_SOURCES_DIRECTORY, marker).await } else { Ok(()) }
+        if !was_copied {
+            self.put_marker(SEARCHED_BACKFILL_SOURCES_DIRECTORY, marker).await?;
+        }
+        Ok(copied)
     }
 
     async fn copy_from_previous_repository(
         &self,
-        previous: &PreviousRepository,
+        repository: Repository,
         cluster: &ProofCoverage,
-        missing: &mut BatchSet,
-    ) -> Result<(), RepositoryFault> {
-        let repository = Repository::open(&previous.location, previous.key_file.as_deref()).await?;
-        // List the log directly, because the previous repository's index is no longer maintained and may refer to
-        // deleted objects.
-        let log = repository.list_log_object_ranges().await?;
-        let (batches, source) =
-            (batches_in_objects(&log), ArchiveReader::with_existing_log_objects(repository.clone(), log));
-        let contents = ArchiveContents { batches, ..source.contents().await? }.restrict_to_cluster_history(cluster);
-        let last_shared = self.verify_last_common_batch(&source, &contents.batches).await?;
+        (missing, was_copied): (&mut BatchSet, bool),
+        compute: &Arc<dyn Compute>,
+    ) -> Result<CopiedRepository, RepositoryFault> {
+        let source = ArchiveReader::skipping_damaged_objects(repository.clone());
+        let contents = source.contents().await?;
+        let is_same_cluster = contents.incarnation == cluster.incarnation;
+        let contents = contents.restrict_to_cluster_history(cluster);
+        let last_shared = self.verify_last_common_batch(&source, &contents.batches, missing).await?;
         for restore in &contents.restores {
             self.add_restore(restore).await?;
         }
+        // Copy what a prover needs to recover first, because the whole log can take days.
+        let checkpoint = if was_copied { None } else { self.copy_checkpoints_from(&repository, last_shared).await? };
         let needed_batches = missing.intersection(&contents.batches).intersection(&(1..=last_shared).into());
-        for batches in needed_batches.ranges() {
-            self.copy_from_archive(&source, batches).await?;
+        let recent_batches = needed_batches.difference(&(0..=checkpoint.unwrap_or(0)).into());
+        for batches in
+            Vec::from_iter(recent_batches.ranges().chain(needed_batches.difference(&recent_batches).ranges()))
+        {
+            self.copy_from_archive(&source, batches, missing, compute).await?;
         }
-        *missing = missing.difference(&needed_batches);
-        tracing::info!(from = previous.location, copied = %needed_batches, "the previous repository has been copied");
-        self.backfill_from_snapshots(&repository, last_shared, missing).await
+        let copied = needed_batches.difference(missing);
+        tracing::info!(from = repository.location, %copied, "the previous repository has been copied");
+        let archive_ids = if is_same_cluster { Some(repository.archive_ids().await?) } else { None };
+        Ok(CopiedRepository { repository, last_shared_batch: last_shared, archive_ids })
     }
 
     /// Checks that this repository and `source` have the same history, and returns the last batch that both contain.
@@ -187,36 +233,56 @@ impl Repository {
         &self,
         source: &ArchiveReader,
         source_batches: &BatchSet,
+        missing: &BatchSet,
     ) -> Result<u64, RepositoryFault> {
-        let current = ArchiveReader::new(self.clone());
+        let current = ArchiveReader::skipping_damaged_objects(self.clone());
         let head = async |archive: &ArchiveReader, batch| {
             archive.read_batches_from(batch).await.map(|it| it.first().map(|it| it.head))
         };
-        let message = match current.contents().await?.batches.intersection(source_batches).last() {
-            Some(batch) if head(&current, batch).await? == head(source, batch).await? => return Ok(batch),
-            Some(batch) => format!("its batch {batch} differs from this ledger's"),
-            None => "it has no batch in common with this repository".to_owned(),
-        };
+        let common = current.contents().await?.batches.difference(missing).intersection(source_batches);
+        let mut message = "it has no batch in common with this repository".to_owned();
+        for batch in Vec::from_iter(common.ranges().rev().flat_map(Iterator::rev).take(COMPARED_BATCHES_MAX)) {
+            match head(&current, batch).await?.zip(head(source, batch).await?) {
+                Some((own, other)) if own == other => return Ok(batch),
+                Some(_) => {
+                    message = format!("its batch {batch} differs from this ledger's");
+                    break;
+                }
+                None => {}
+            }
+        }
         Err(RepositoryFault::PreviousRepositoryUnusable(format!(
             "{message}. Set --continue-from to the repository that the ledger was restored from"
         )))
     }
 
+    /// Copies the intact ones of `batches`, and removes them from `missing`.
     async fn copy_from_archive(
         &self,
         source: &ArchiveReader,
         batches: RangeInclusive<u64>,
+        missing: &mut BatchSet,
+        compute: &Arc<dyn Compute>,
     ) -> Result<(), RepositoryFault> {
         let (mut first, end) = batches.clone().into_inner();
         while first <= end {
             let mut object = LogObject { batches: source.read_batches_from(first).await?, ..LogObject::default() };
             object.batches.retain(|record| record.head.batch <= end);
-            let batch_missing = || {
-                RepositoryFault::PreviousRepositoryUnusable(format!(
-                    "batch {first} has disappeared from the previous repository"
-                ))
+            if object.batches.is_empty() {
+                first = source.end_of_object(first).await? + 1;
+                continue;
+            }
+            let (mut object, defect) = find_invalid_signature(compute, object).await;
+            if let Some(defect) = defect {
+                tracing::error!(defect, "the previous repository has a bad copy of a batch, which is not copied");
+                let valid_count =
+                    object.batches.iter().take_while(|record| verify_signatures(&[record]).is_ok()).count();
+                object.batches.truncate(valid_count);
+            }
+            let Some(last_batch) = object.last_head().map(|head| head.batch) else {
+                first += 1;
+                continue;
             };
-            let last_batch = object.batches.last().ok_or_else(batch_missing)?.head.batch;
             // Also copy the attestations of earlier batches, because those batches may be backfilled from a snapshot
             // that was taken before they were attested.
             let mut late_attestations = source.attestations_stored_with_batches(first, last_batch).await?;
@@ -224,12 +290,15 @@ impl Repository {
             for Numbered { number, attestation } in
                 late_attestations.into_iter().chain(source.read_attestations(first, last_batch).await?)
             {
-                if attestation.findings.statement.last_batch <= last_batch {
+                if attestation.findings.statement.last_batch <= last_batch
+                    && attestation.verify_signature(&[attestation.prover]).is_ok()
+                {
                     object.attestations.push(canonical_bytes(&attestation));
                     object.last_attestation_number = number;
                 }
             }
             self.put_log_object((first, last_batch), &object).await?;
+            *missing = missing.difference(&(first..=last_batch).into());
             first = last_batch + 1;
         }
         Ok(())

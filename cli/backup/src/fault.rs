@@ -136,8 +136,8 @@ fn indicates_full_storage(error: &str) -> bool {
     patterns.iter().any(|pattern| error.contains(pattern))
 }
 
-/// Returns whether a retry may succeed. Denied access and full storage are permanent errors, and are reported
-/// immediately.
+/// Returns whether a retry may succeed. Denied access, an invalid request, a missing bucket and full storage are
+/// permanent errors, and are reported immediately.
 fn is_transient(fault: &object_store::Error) -> bool {
     let is_permanent = |cause: &(dyn Error + 'static)| {
         cause.downcast_ref::<std::io::Error>().is_some_and(|cause| {
@@ -152,8 +152,14 @@ fn is_transient(fault: &object_store::Error) -> bool {
             )
         })
     };
+    // The storage library exposes a response's status only as text. S3 also uses 400 for an interrupted upload.
+    let text = fault.to_string();
+    let is_interrupted =
+        ["RequestTimeout", "IncompleteBody", "BadDigest", "Mismatch"].iter().any(|it| text.contains(it));
+    let is_refused = text.contains("404 Not Found") || (text.contains("400 Bad Request") && !is_interrupted);
     matches!(fault, object_store::Error::Generic { .. })
+        && !is_refused
         && !std::iter::successors(fault.source(), |&cause| cause.source()).any(is_permanent)
         // S3 reports a denied deletion inside a response with status 200.
-        && !fault.to_string().contains("AccessDenied")
+        && !text.contains("AccessDenied")
 }

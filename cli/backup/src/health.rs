@@ -32,10 +32,26 @@ impl BackupMetrics {
         let missing = self.missing_batch_count;
         let incomplete = || {
             format!(
-                "the log lacks {missing} batches, which `seriatim backups list` shows. See docs/runbooks/archive.md"
+                "the log has no intact copy of {missing} batches, which `seriatim backups list` shows. See docs/runbooks/archive.md"
             )
         };
         report.add_warning_condition("archive_gap", (missing > 0).then(incomplete));
+        let count = self.incomplete_snapshot_count;
+        let corrupt = || {
+            format!(
+                "{count} of the snapshots cannot be restored, because an object is lost or corrupt. See docs/runbooks/archive.md"
+            )
+        };
+        report.add_warning_condition("snapshot_corrupt", (count > 0).then(corrupt));
+        let ignored = "another repository is the ledger's archive, so this one does not let the nodes prune. To move the archive here, \
+                       see docs/runbooks/archive.md";
+        report.add_warning_condition("not_the_archive", self.is_ignored_as_archive.then(|| ignored.to_owned()));
+        let unconfirmed = "--keep-log is shorter than the repository's setting, which stays in effect. To delete the older batches, \
+                           start the process once with `--accept-lost old-batches`";
+        report.add_warning_condition(
+            "retention_unconfirmed",
+            self.has_unconfirmed_log_retention.then(|| unconfirmed.to_owned()),
+        );
         report.add_warning_condition(
             "snapshot_overdue",
             overdue("complete snapshot", self.last_snapshot_started_at, self.snapshot_interval),

@@ -120,8 +120,8 @@ pub(crate) struct IndexSegment {
     /// A lower bound on the batch numbers covered by the attestations in this index segment.
     pub(crate) attested_batch_min: u64,
     /// The number of times that this index segment's entries have been merged, which is 0 for a new segment.
-    merge_level: u64,
-    key_count: u64,
+    pub(crate) merge_level: u64,
+    pub(crate) key_count: u64,
 }
 
 /// The average number of search keys in an index page. Each key takes 12 bytes. Tests use small pages.

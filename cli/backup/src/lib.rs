@@ -11,16 +11,22 @@
 //! 3. The newest snapshot and pinned snapshots never expire.
 //! 4. Only one process writes at a time.
 //! 5. No data is added from a different cluster, or from a cluster whose history contradicts the repository's.
+//! 6. A batch is reported as archived only after its copy was verified, stored and read back.
 
 mod archive;
 mod backfill;
+mod checkpoints;
+mod copies;
+mod damage;
 mod fault;
 mod guards;
 mod health;
+mod identity;
 mod index;
 mod inspection;
 mod loss_detection;
 mod lineage;
+mod listing;
 mod log;
 mod lost_changes;
 mod markers;
@@ -35,6 +41,7 @@ mod reserve;
 mod resolver;
 mod retention;
 mod schedule;
+mod scrub;
 mod protection;
 mod settings;
 mod snapshots;
@@ -53,8 +60,10 @@ pub use metrics::BackupMetrics;
 pub use readers::SnapshotPin;
 pub use recovery::{RecoveryTarget, assemble_backup, restorable_ranges};
 pub use repository::Repository;
-pub use schedule::{BackupJob, BackupPlan, SnapshotSummary};
+pub use schedule::{BackupEnvironment, BackupJob, BackupPlan, SnapshotSummary};
 pub use settings::{StorageSettings, StorageSettingsFault};
 pub use snapshots::SnapshotName;
-pub use source::{BackupNode, BatchRecordStream, ClusterIdentity, NodeReport, SnapshotStream};
+pub use source::{
+    BackupNode, BatchRecordStream, CheckpointStream, ClusterIdentity, NodeReport, RunningProver, SnapshotStream,
+};
 pub use writer::WriterLease;

@@ -5,9 +5,9 @@ use ledger::Head;
 use ledger::identifier::canonical_bytes;
 
 use crate::guards::Safeguard;
-use crate::log::records_after;
+use crate::log::{contiguous_objects_after, records_after};
 use crate::source::{BackupNode, ClusterIdentity, NodeReport};
-use crate::{Repository, RepositoryFault, restorable_ranges};
+use crate::{Repository, RepositoryFault};
 
 /// The directory that records each change of the cluster's identity. Records are never overwritten, because the storage
 /// may forbid that.
@@ -88,13 +88,18 @@ fn identity_path((number, batch): (u64, u64)) -> String {
 
 impl Repository {
     pub(crate) async fn recorded_identity_and_head(&self) -> Result<RecordedIdentityAndHead, RepositoryFault> {
-        let newest = restorable_ranges(self).await?.pop().map(|(_, newest)| newest);
+        let (snapshots, mut newest_head) = (self.snapshots().await?, None);
+        for snapshot in snapshots.iter().rev() {
+            if let Some(manifest) = self.intact_manifest(snapshot).await? {
+                let log = self.log_objects_with(snapshot.batch + 1..=u64::MAX).await?;
+                let end = self.find_log_end(&contiguous_objects_after(&log, snapshot.batch)).await?;
+                newest_head = Some(end.map_or(*manifest.head(), |end| end.head));
+                break;
+            }
+        }
         // Ignore the recorded identity if the repository has no backup yet.
-        let has_backup = newest.is_some() || !self.snapshots().await?.is_empty();
-        Ok(RecordedIdentityAndHead {
-            identity: if has_backup { self.recorded_identity().await? } else { None },
-            newest_head: newest,
-        })
+        let identity = if snapshots.is_empty() { None } else { self.recorded_identity().await? };
+        Ok(RecordedIdentityAndHead { identity, newest_head })
     }
 
     pub(crate) async fn recorded_identity(&self) -> Result<Option<ClusterIdentity>, RepositoryFault> {

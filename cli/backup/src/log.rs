@@ -15,9 +15,9 @@ use ledger::{Hash, Head, OutcomeRecord};
 use proto::{Problem, ProblemKind};
 use tokio::time::timeout;
 
-use crate::repository::parse_name_numbers;
+use crate::copies::NodeCopies;
+use crate::listing::PAGE_OBJECTS;
 use crate::source::{BackupNode, BatchRecordStream, NodeReport};
-use crate::store::with_retries;
 use crate::{Repository, RepositoryFault};
 
 pub(crate) const LOG_DIRECTORY: &str = "log";
@@ -25,6 +25,9 @@ pub(crate) const LOG_DIRECTORY: &str = "log";
 const OBJECT_TARGET_BYTES: usize = 8 << 20;
 /// The timeout for receiving an already applied batch from a node.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The first and last batch of a log object.
+pub(crate) type BatchRange = (u64, u64);
 
 /// A stored object that holds consecutive batches. The object's name contains the first and last batch numbers.
 #[derive(Default, BorshSerialize, BorshDeserialize)]
@@ -38,6 +41,10 @@ pub(crate) struct LogObject {
 }
 
 impl LogObject {
+    pub(crate) fn last_head(&self) -> Option<Head> {
+        self.batches.last().map(|record| record.head)
+    }
+
     /// Returns the object's attestations with their sequence numbers. The numbers are counted back from the last
     /// attestation, so they are inexact if the ledger had pruned an attestation in that range.
     pub(crate) fn numbered_attestations(&self) -> impl Iterator<Item = Numbered> {
@@ -53,58 +60,61 @@ impl LogObject {
     }
 }
 
-/// Assembles log objects from a stream of batches and pages of attestations.
-struct LogObjectBuilder<F> {
-    records: BatchRecordStream,
-    fetch_attestation_page: F,
-    attestation_page: VecDeque<Numbered>,
-    /// The sequence number of the last attestation that this builder has consumed.
-    last_attestation_number: u64,
+/// What a new log object is to contain.
+#[derive(Debug, Clone)]
+pub(crate) struct ObjectRequest {
+    /// The object starts with the first of these batches, and ends at the last one or at its size limit.
+    pub(crate) batches: RangeInclusive<u64>,
+    /// The number of the last attestation in the preceding object.
+    pub(crate) after_attestation: u64,
+    pub(crate) attestation_max: u64,
+    /// The last batch of the gap that is being filled. The object that ends there takes all remaining attestations of
+    /// the gap's batches, because the objects after the gap are already written.
+    pub(crate) gap_end: Option<u64>,
 }
 
-impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogObjectBuilder<F> {
-    /// Builds the next log object, starting at the first of `batches`. Also returns the head of the object's last
-    /// batch.
-    async fn next_object(
-        &mut self,
-        batches: RangeInclusive<u64>,
-        attestation_max: u64,
-    ) -> Result<(LogObject, Head), RepositoryFault> {
-        let (mut object, mut bytes, mut batch) = (LogObject::default(), 0, *batches.start());
-        let head = loop {
-            let record = next_record(&mut self.records, batch).await?;
-            let head = record.head;
+impl ObjectRequest {
+    /// Assembles the object from a stream of batches and pages of attestations.
+    pub(crate) async fn build(
+        &self,
+        mut records: BatchRecordStream,
+        fetch_page: impl AsyncFn(u64) -> Result<Vec<Numbered>, Problem>,
+    ) -> Result<LogObject, RepositoryFault> {
+        let mut object = LogObject { last_attestation_number: self.after_attestation, ..LogObject::default() };
+        let (mut bytes, mut last) = (0, *self.batches.start());
+        loop {
+            let record = next_record(&mut records, last).await?;
             bytes += borsh::object_length(&record).unwrap_or(OBJECT_TARGET_BYTES);
             object.batches.push(record);
-            batch += 1;
-            if !batches.contains(&batch) || bytes >= OBJECT_TARGET_BYTES {
-                break head;
+            if last >= *self.batches.end() || bytes >= OBJECT_TARGET_BYTES {
+                break;
             }
-        };
+            last += 1;
+        }
+        drop(records);
         // Give the attestations their own size limit, so that a large backlog is spread over several log objects.
-        bytes = 0;
-        while bytes < OBJECT_TARGET_BYTES
-            && self.last_attestation_number < attestation_max
-            && let Some(found) = self.next_attestation_up_to(head.batch).await?
-        {
-            let encoded = canonical_bytes(&found.attestation);
-            bytes += encoded.len();
-            object.attestations.push(encoded);
+        let (mut bytes, mut page, mut number) = (0, VecDeque::new(), self.after_attestation);
+        let mut is_consecutive = true;
+        loop {
+            is_consecutive &= bytes < OBJECT_TARGET_BYTES && number < self.attestation_max;
+            if !is_consecutive && self.gap_end != Some(last) {
+                return Ok(object);
+            }
+            if page.is_empty() {
+                page = fetch_page(number + 1).await?.into();
+            }
+            let Some(next) = page.pop_front().filter(|next| next.number > number) else { return Ok(object) };
+            let is_due = next.attestation.findings.statement.last_batch <= last;
+            (number, is_consecutive) = (next.number, is_consecutive && is_due);
+            if is_due {
+                let encoded = canonical_bytes(&next.attestation);
+                bytes += encoded.len();
+                object.attestations.push(encoded);
+            }
+            if is_consecutive {
+                object.last_attestation_number = number;
+            }
         }
-        Ok((LogObject { last_attestation_number: self.last_attestation_number, ..object }, head))
-    }
-
-    /// Consumes and returns the next attestation, unless it covers a batch after `batch`.
-    async fn next_attestation_up_to(&mut self, batch: u64) -> Result<Option<Numbered>, Problem> {
-        if self.attestation_page.is_empty() {
-            self.attestation_page = (self.fetch_attestation_page)(self.last_attestation_number + 1).await?.into();
-        }
-        let is_due = |next: &Numbered| {
-            next.number > self.last_attestation_number && next.attestation.findings.statement.last_batch <= batch
-        };
-        let next =
-            if self.attestation_page.front().is_some_and(is_due) { self.attestation_page.pop_front() } else { None };
-        Ok(next.inspect(|next| self.last_attestation_number = next.number))
     }
 }
 
@@ -167,7 +177,7 @@ pub(crate) async fn records_after(
     Ok(records)
 }
 
-fn map_unavailable_to_log_gap(problem: Problem, batch: u64) -> RepositoryFault {
+pub(crate) fn map_unavailable_to_log_gap(problem: Problem, batch: u64) -> RepositoryFault {
     if problem.kind == ProblemKind::PositionUnavailable { RepositoryFault::LogGap(batch) } else { problem.into() }
 }
 
@@ -182,35 +192,19 @@ async fn next_record(records: &mut BatchRecordStream, batch: u64) -> Result<Batc
 }
 
 impl Repository {
-    /// Lists the log objects as pairs of first and last batch, in order.
-    pub(crate) async fn list_log_object_ranges(&self) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        self.list_numbered_objects(LOG_DIRECTORY).await
-    }
-
     pub(crate) async fn log_object(&self, range: (u64, u64)) -> Result<LogObject, RepositoryFault> {
         self.get_decoded(&log_object_path(range)).await
     }
 
+    /// Stores a log object, and reads it back, because the nodes may prune their copies once this returns.
     pub(crate) async fn put_log_object(&self, range: (u64, u64), object: &LogObject) -> Result<(), RepositoryFault> {
-        self.put(&log_object_path(range), canonical_bytes(object)).await
-    }
-
-    /// Lists the log objects whose first batch is in `batches`, without listing the whole log.
-    pub(crate) async fn list_log_object_ranges_starting_in(
-        &self,
-        batches: RangeInclusive<u64>,
-    ) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        let (after, until) = (log_object_path((*batches.start(), 0)), log_object_path((*batches.end(), u64::MAX)));
-        // A local directory is not listed in sorted order, so the listing cannot stop early.
-        let until = self.directory.is_none().then_some(until.as_str());
-        let listed_objects =
-            with_retries(self.retry_timeout, || self.storage.list_objects_between(LOG_DIRECTORY, &after, until))
-                .await?;
-        let mut log: Vec<(u64, u64)> =
-            listed_objects.iter().filter_map(parse_name_numbers::<2>).map(Into::into).collect();
-        log.retain(|(first, _)| batches.contains(first));
-        log.sort_unstable();
-        Ok(log)
+        let (name, content) = (log_object_path(range), canonical_bytes(object));
+        let hash = blake3::hash(&content);
+        self.put(&name, content).await?;
+        match RepositoryFault::skip_if_corrupt(self.get(&name).await)? {
+            Some(stored) if blake3::hash(&stored) == hash => Ok(()),
+            _ => Err(RepositoryFault::StoreFailed(format!("{name} differs from what was just written"))),
+        }
     }
 
     /// Returns whether an object's last batch has a log time at or before `time_ms`. Returns `false` for a corrupt
@@ -237,93 +231,90 @@ impl Repository {
         Ok(None)
     }
 
-    /// Appends all batches up to the head in `report`. `end` advances with each object that is stored.
+    /// Appends all batches up to the source node's head. `end` advances with each object that is stored.
     pub(crate) async fn append_log(
         &self,
-        node: &impl BackupNode,
-        report: &NodeReport,
+        copies: &NodeCopies<'_, impl BackupNode>,
         end: &mut LogEnd,
     ) -> Result<(), RepositoryFault> {
-        let (newest, records) = (report.head.batch, records_after(node, report, &end.head).await?);
-        // Check the cluster's incarnation id again now that the stream is open, because another node may have taken
-        // over this address since `report` was fetched.
-        report.require_incarnation(&node.fetch_report().await?.identity.incarnation)?;
-        let fetch_page = async |from| node.attestations(from).await;
-        let mut object_builder = LogObjectBuilder {
-            records,
-            fetch_attestation_page: fetch_page,
-            attestation_page: VecDeque::new(),
-            last_attestation_number: end.last_attestation_number,
-        };
+        let newest = copies.report.head.batch;
+        if newest <= end.head.batch {
+            return records_after(copies.source(), copies.report, &end.head).await.map(drop);
+        }
         while end.head.batch < newest {
             let (last, attestation_max) = end.failed_upload_last_batch_and_attestation.unwrap_or((newest, u64::MAX));
-            let (object, head) =
-                object_builder.next_object(end.head.batch + 1..=last.min(newest), attestation_max).await?;
-            end.failed_upload_last_batch_and_attestation = Some((head.batch, object.last_attestation_number));
-            self.put_log_object((end.head.batch + 1, head.batch), &object).await?;
-            *end = LogEnd {
-                head,
-                last_attestation_number: object.last_attestation_number,
-                failed_upload_last_batch_and_attestation: None,
+            let request = ObjectRequest {
+                batches: end.head.batch + 1..=last.min(newest),
+                after_attestation: end.last_attestation_number,
+                attestation_max,
+                gap_end: None,
             };
+            let object = copies.verified_object(&request, Some(&end.head)).await?;
+            let (head, last_attestation_number) =
+                (object.last_head().unwrap_or(end.head), object.last_attestation_number);
+            end.failed_upload_last_batch_and_attestation = Some((head.batch, last_attestation_number));
+            self.put_log_object((end.head.batch + 1, head.batch), &object).await?;
+            *end = LogEnd { head, last_attestation_number, failed_upload_last_batch_and_attestation: None };
         }
         Ok(())
     }
 
-    /// Stores batches that fill a gap in the log. Any remaining attestations of these batches go into the last new log
-    /// object, because the objects after the gap are already written.
+    /// Stores the objects that `read` returns until a gap in the log is closed, and removes their batches from
+    /// `missing`.
     pub(crate) async fn fill_gap(
         &self,
         batches: RangeInclusive<u64>,
-        records: BatchRecordStream,
-        fetch_page: impl AsyncFn(u64) -> Result<Vec<Numbered>, Problem>,
+        missing: &mut BatchSet,
+        read: impl AsyncFn(&ObjectRequest) -> Result<LogObject, RepositoryFault>,
     ) -> Result<(), RepositoryFault> {
         let (mut first, last) = batches.into_inner();
-        let before: Vec<_> =
-            self.list_log_object_ranges().await?.into_iter().filter(|(_, end)| end + 1 == first).collect();
-        let last_attestation = self.find_log_end(&before).await?.map_or(0, |end| end.last_attestation_number);
-        let mut object_builder = LogObjectBuilder {
-            records,
-            fetch_attestation_page: fetch_page,
-            attestation_page: VecDeque::new(),
-            last_attestation_number: last_attestation,
-        };
+        let mut before = self.log_objects_with(first - 1..=first - 1).await?;
+        before.retain(|(_, end)| end + 1 == first);
+        let mut after_attestation = self.find_log_end(&before).await?.map_or(0, |end| end.last_attestation_number);
         while first <= last {
-            let (mut object, head) = object_builder.next_object(first..=last, u64::MAX).await?;
-            while head.batch == last
-                && let Some(Numbered { attestation, .. }) = object_builder.next_attestation_up_to(u64::MAX).await?
-            {
-                if attestation.findings.statement.last_batch <= last {
-                    object.attestations.push(canonical_bytes(&attestation));
-                }
-            }
-            self.put_log_object((first, head.batch), &object).await?;
-            first = head.batch + 1;
+            let request = ObjectRequest {
+                batches: first..=last,
+                after_attestation,
+                attestation_max: u64::MAX,
+                gap_end: Some(last),
+            };
+            let object = read(&request).await?;
+            let end = object.last_head().map_or(last, |head| head.batch);
+            self.put_log_object((first, end), &object).await?;
+            *missing = missing.difference(&(first..=end).into());
+            (first, after_attestation) = (end + 1, object.last_attestation_number);
         }
         Ok(())
     }
 
     /// Deletes the log objects that end before `batch`, except objects that end after the optional log time `time_ms`.
-    /// The newest expired object is also retained, to show that the earlier batches have expired and were not lost.
+    /// The newest expired object is then also retained, to show that the earlier batches have expired and were not
+    /// lost.
     pub(crate) async fn expire_log(&self, batch: u64, time_ms: Option<u64>) -> Result<(), RepositoryFault> {
-        let mut expired_objects: Vec<_> =
-            self.list_log_object_ranges().await?.into_iter().filter(|(_, last)| *last < batch).collect();
-        if let Some(time_ms) = time_ms {
-            let (mut old, mut recent) = (0, expired_objects.len());
-            while old < recent {
-                let middle = old.midpoint(recent);
-                (old, recent) = if self.log_object_ends_at_or_before(expired_objects[middle], time_ms).await? {
-                    (middle + 1, recent)
-                } else {
-                    (old, middle)
-                };
+        loop {
+            let mut expired_objects = self.log_objects_starting_in(1..=batch, PAGE_OBJECTS).await?;
+            expired_objects.retain(|(_, last)| *last < batch);
+            let mut old = expired_objects.len();
+            if let Some(time_ms) = time_ms {
+                let mut recent = std::mem::take(&mut old);
+                while old < recent {
+                    let middle = old.midpoint(recent);
+                    (old, recent) = if self.log_object_ends_at_or_before(expired_objects[middle], time_ms).await? {
+                        (middle + 1, recent)
+                    } else {
+                        (old, middle)
+                    };
+                }
+                expired_objects.truncate(old.saturating_sub(1));
+                if !expired_objects.is_empty() {
+                    tracing::info!(expired = %batches_in_objects(&expired_objects), "deleting batches that are older than --keep-log");
+                }
             }
-            expired_objects.truncate(old.saturating_sub(1));
-            if !expired_objects.is_empty() {
-                tracing::info!(expired = %batches_in_objects(&expired_objects), "deleting batches that are older than --keep-log");
+            self.delete(expired_objects.into_iter().map(log_object_path).collect()).await?;
+            if old < PAGE_OBJECTS {
+                return Ok(());
             }
         }
-        self.delete(expired_objects.into_iter().map(log_object_path).collect()).await
     }
 }
 

@@ -19,15 +19,20 @@ pub struct LossDetectionOptions<'a> {
 }
 
 impl LossDetectionOptions<'_> {
-    /// Opens a repository, or creates it unless it is known to have existed.
+    /// Opens a repository, or creates it unless it is known to have existed. Also returns whether it replaces a lost
+    /// one.
     ///
     /// # Errors
     /// If [`Repository::open_or_create`] fails, or the repository was lost and the operator has not accepted the loss.
-    pub async fn open_or_create(self, location: &str, key_file: Option<&Path>) -> Result<Repository, RepositoryFault> {
+    pub async fn open_or_create(
+        self,
+        location: &str,
+        key_file: Option<&Path>,
+    ) -> Result<(Repository, bool), RepositoryFault> {
         let Some((inventory, entry)) =
             self.inventory_and_entry_name(location).map_err(RepositoryFault::StateInventoryIo)?
         else {
-            return Repository::open_or_create(location, key_file).await;
+            return Ok((Repository::open_or_create(location, key_file).await?, false));
         };
         let repository = match Repository::open(location, key_file).await {
             Err(RepositoryFault::NoRepository(_)) => None,
@@ -52,7 +57,7 @@ impl LossDetectionOptions<'_> {
                 tracing::warn!(%error, "the loss of this repository would go unnoticed: set --state-dir to a writable directory");
             }
         }
-        Ok(repository)
+        Ok((repository, is_lost))
     }
 
     fn inventory_and_entry_name(self, location: &str) -> std::io::Result<Option<(StateInventory, String)>> {

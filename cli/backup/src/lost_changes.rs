@@ -18,7 +18,7 @@ pub fn find_lost_policy_changes(
     runtime: &Handle,
 ) -> Result<LostPolicyChanges, BackupFault> {
     let (mut changes, mut read_ranges, mut newest) = (Vec::new(), Vec::new(), batch);
-    for range in runtime.block_on(repository.list_log_object_ranges())?.into_iter().filter(|(_, last)| *last > batch) {
+    for range in runtime.block_on(repository.log_objects_with(batch + 1..=u64::MAX))? {
         newest = newest.max(range.1);
         let Some(object) = RepositoryFault::skip_if_corrupt(runtime.block_on(repository.log_object(range)))? else {
             continue;

@@ -1,9 +1,10 @@
-//! A repository's metadata objects: the log's retention setting, signed heads, and records of restores.
+//! A repository's metadata objects: the log's retention setting, signed heads and changes, and records of restores.
 
 use std::time::Duration;
 
 use client::archive::ArchivedRestore;
 use ledger::SignedHead;
+use ledger::governance::SignedChange;
 use ledger::identifier::canonical_bytes;
 
 use crate::retention::saturating_millis;
@@ -11,6 +12,8 @@ use crate::{Repository, RepositoryFault};
 
 const RETENTION_DIRECTORY: &str = "retention";
 const HEADS_DIRECTORY: &str = "heads";
+/// The object with all changes that the governors have signed. The name is the format version.
+const SIGNED_CHANGES_PATH: &str = "changes/1";
 const RESTORES_DIRECTORY: &str = "restores";
 
 /// How long a repository keeps its log.
@@ -20,6 +23,18 @@ pub enum LogRetention {
     Forever,
     /// Batches are deleted once they are this old and precede the oldest snapshot.
     Period(Duration),
+}
+
+impl LogRetention {
+    /// Whether this setting would delete batches that `other` retains.
+    #[must_use]
+    pub fn is_shorter_than(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::Forever, _) => false,
+            (Self::Period(_), Self::Forever) => true,
+            (Self::Period(own), Self::Period(other)) => saturating_millis(own) < saturating_millis(other),
+        }
+    }
 }
 
 fn marker_path(directory: &str, (major, minor): (u64, u64)) -> String {
@@ -103,6 +118,18 @@ impl Repository {
         // Ignore errors, because the storage may forbid deletion.
         drop(self.storage.remove(replaced_head_path.as_slice()).await);
         Ok(())
+    }
+
+    /// Stores the governors' changes, with which an auditor's trust file can follow the keys without a running node.
+    pub(crate) async fn set_signed_changes(&self, changes: &[SignedChange]) -> Result<(), RepositoryFault> {
+        if changes.is_empty() { Ok(()) } else { self.put(SIGNED_CHANGES_PATH, canonical_bytes(&changes)).await }
+    }
+
+    pub(crate) async fn signed_changes(&self) -> Result<Vec<SignedChange>, RepositoryFault> {
+        match self.get_decoded(SIGNED_CHANGES_PATH).await {
+            Err(RepositoryFault::ObjectCorrupt(_)) => Ok(Vec::new()),
+            changes => changes,
+        }
     }
 
     /// Stores a marker: an empty object whose name encodes `numbers`.

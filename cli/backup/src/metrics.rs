@@ -28,8 +28,16 @@ pub struct BackupMetrics {
     pub snapshot_storage_failed: bool,
     /// Whether a log backup has failed with a storage error since the last complete log backup.
     pub log_storage_failed: bool,
-    /// The number of batches that are missing from the archived log and could not be copied from any source.
+    /// The number of batches that are missing or corrupt in the log, and could not be copied from any source.
     pub missing_batch_count: u64,
+    /// The number of snapshots that cannot be restored, because an object is lost or corrupt.
+    pub incomplete_snapshot_count: u64,
+    /// Every part of the repository has been reread since this time. Zero before the first complete scrub.
+    pub last_scrub_started_at: Duration,
+    /// Whether pruning waits for an archive, which is another repository.
+    pub is_ignored_as_archive: bool,
+    /// Whether a shorter retention of the log awaits the operator's confirmation.
+    pub has_unconfirmed_log_retention: bool,
 }
 
 impl Metrics for BackupMetrics {
@@ -51,8 +59,13 @@ impl Metrics for BackupMetrics {
         writer.gauge("backup_batch", "Last batch that can be restored", self.last_restorable_batch)?;
         writer.gauge(
             "backup_missing_batches",
-            "Batches that are missing from the archive",
+            "Batches that are missing or corrupt in the archive",
             self.missing_batch_count,
+        )?;
+        writer.seconds_gauges(
+            "backup_scrub_timestamp",
+            "Unix time since which every part of the repository has been reread; 0 before the first scrub",
+            &[(Vec::new(), self.last_scrub_started_at)],
         )?;
         writer.counter("backup_failures", "Failed backup attempts", self.failure_count)
     }

@@ -7,6 +7,7 @@
 //! number of seeds.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod age;
 mod clusters;
 mod storage;
 
@@ -27,7 +28,10 @@ use crate::readers::PIN_EXPIRY;
 use crate::recovery::plan_recovery;
 use crate::retention::grace_period;
 use crate::writer::LEASE_DURATION;
-use crate::{BackupJob, BackupPlan, RecoveryTarget, Repository, RepositoryFault, WriterLease, restorable_ranges};
+use crate::{
+    BackupEnvironment, BackupJob, BackupPlan, RecoveryTarget, Repository, RepositoryFault, WriterLease,
+    restorable_ranges,
+};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const RETENTION: Duration = Duration::from_secs(3600);
@@ -36,6 +40,9 @@ const BACKUP_PLAN: BackupPlan = BackupPlan {
     log_backup_interval: Duration::from_secs(2 * 60),
     retention: Some(RETENTION),
     log_retention: None,
+    scrub_bytes_per_second: 16 << 10,
+    replaces_archive: false,
+    has_unconfirmed_log_retention: false,
 };
 const DAY_MS: u64 = 86_400_000;
 const START_MS: u64 = 20_000 * DAY_MS;
@@ -79,6 +86,34 @@ struct BackupSimulation {
 struct SharedSimulation(Arc<Mutex<BackupSimulation>>);
 
 impl SharedSimulation {
+    fn new(seed: u64) -> Self {
+        Self(Arc::new(Mutex::new(BackupSimulation {
+            rng_state: seed,
+            started_at: Instant::now(),
+            clock_jump_mode: [ClockJumpMode::Local, ClockJumpMode::Ledger, ClockJumpMode::BothClocksOnce]
+                [usize::try_from(seed % 3).unwrap()],
+            local_start_ms: START_MS,
+            ledger_start_ms: START_MS,
+            storage: ModelStorage::new(),
+            clusters: vec![ModelCluster::new(0, seed % 4 == 3)],
+            cluster_index_by_endpoint: [Some(0); 2],
+            should_restore_at_next_snapshot: false,
+            restore_points_by_batch: BTreeMap::new(),
+            violations: Vec::new(),
+            event_counts: BTreeMap::new(),
+        })))
+    }
+
+    fn new_job(&self, repository: Repository, plan: BackupPlan) -> BackupJob<ModelNode> {
+        let environment = BackupEnvironment {
+            clock: Arc::new(self.clone()),
+            compute: Arc::new(seams::Inline),
+            entropy: Arc::new(seams::OsEntropy),
+            searches_snapshots: false,
+        };
+        BackupJob::new(repository, (0..2).map(|endpoint| ModelNode::new(self, endpoint)).collect(), environment, plan)
+    }
+
     fn lock(&self) -> MutexGuard<'_, BackupSimulation> {
         self.0.lock()
     }
@@ -162,8 +197,7 @@ async fn run_writer(shared: SharedSimulation, runs_once: bool) {
     };
     let was_in_time = started.elapsed() < 3 * LEASE_DURATION || !process.has_no_recent_failure();
     shared.lock().check_invariant(was_in_time, || "a successor was locked out".to_owned());
-    let nodes = (0..2).map(|endpoint| ModelNode::new(&shared, endpoint)).collect();
-    let job = BackupJob::new(lease.repository(), nodes, Arc::new(shared.clone()), BACKUP_PLAN);
+    let job = shared.new_job(lease.repository(), BACKUP_PLAN);
     let fault = if runs_once { job.run_once(&|_, _| {}).await.err() } else { job.run().await.err() };
     if matches!(fault, Some(RepositoryFault::Forked(_))) {
         shared.lock().count_event("other clusters refused");
@@ -304,21 +338,7 @@ async fn check_recovery(shared: &SharedSimulation) {
 }
 
 async fn simulate(seed: u64) -> SharedSimulation {
-    let shared = SharedSimulation(Arc::new(Mutex::new(BackupSimulation {
-        rng_state: seed,
-        started_at: Instant::now(),
-        clock_jump_mode: [ClockJumpMode::Local, ClockJumpMode::Ledger, ClockJumpMode::BothClocksOnce]
-            [usize::try_from(seed % 3).unwrap()],
-        local_start_ms: START_MS,
-        ledger_start_ms: START_MS,
-        storage: ModelStorage::new(),
-        clusters: vec![ModelCluster::new(0, seed % 4 == 3)],
-        cluster_index_by_endpoint: [Some(0); 2],
-        should_restore_at_next_snapshot: false,
-        restore_points_by_batch: BTreeMap::new(),
-        violations: Vec::new(),
-        event_counts: BTreeMap::new(),
-    })));
+    let shared = SharedSimulation::new(seed);
     let workload_simulation = shared.clone();
     spawn_local(async move {
         loop {

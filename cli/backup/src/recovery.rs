@@ -61,8 +61,10 @@ impl RecoveryTarget {
 
 /// Returns the ranges of history that support point-in-time recovery, each as its first and last head.
 pub async fn restorable_ranges(repository: &Repository) -> Result<Vec<(Head, Head)>, RepositoryFault> {
-    let (log, mut ranges) = (repository.list_log_object_ranges().await?, Vec::<(Head, Head)>::new());
-    for snapshot in repository.snapshots().await? {
+    let (snapshots, mut ranges) = (repository.snapshots().await?, Vec::<(Head, Head)>::new());
+    let Some(oldest) = snapshots.first() else { return Ok(ranges) };
+    let log = repository.log_objects_with(oldest.batch + 1..=u64::MAX).await?;
+    for snapshot in snapshots {
         if ranges.last().is_none_or(|(_, last)| last.batch < snapshot.batch)
             && let Some(manifest) = repository.intact_manifest(&snapshot).await?
         {
@@ -108,7 +110,7 @@ pub(crate) async fn plan_recovery(
         if target.is_some_and(|target| target.compare_head_to_target(manifest.head()).is_gt()) {
             continue;
         }
-        let log = repository.list_log_object_ranges().await?;
+        let log = repository.log_objects_with(snapshot.batch + 1..=u64::MAX).await?;
         let objects = contiguous_objects_after(&log, snapshot.batch);
         let last_reached_batch = objects.last().map_or(snapshot.batch, |(_, last)| *last);
         let is_uncovered = match target {

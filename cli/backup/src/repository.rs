@@ -42,6 +42,12 @@ pub struct Repository {
     pub(crate) protection: ObjectProtection,
     /// The directory of a local repository, or `None` for object storage.
     pub(crate) directory: Option<PathBuf>,
+    /// The repository's URL or absolute path, in a canonical spelling.
+    pub(crate) location: String,
+    /// The number of log objects in a new index segment, and the number of segments that one merge combines.
+    pub(crate) index_fan_in: usize,
+    /// Held while a checkpoint is stored, so that its chunks are not taken for those of an interrupted download.
+    pub(crate) checkpoint_lock: Arc<tokio::sync::Mutex<()>>,
     /// How long a failing storage request is retried.
     pub(crate) retry_timeout: Duration,
     /// The id of the writer's exclusive lease, which is checked before every write or deletion. `None` in a reader's
@@ -71,6 +77,9 @@ impl Repository {
             storage: objects,
             protection,
             directory: None,
+            location: String::new(),
+            index_fan_in: 16,
+            checkpoint_lock: Arc::default(),
             retry_timeout: READER_RETRY_TIMEOUT,
             writer_lease_id: None,
         }
@@ -116,8 +125,13 @@ impl Repository {
             return Err(missing());
         }
         let protection = load_protection(key_file)?;
-        let directory = (!store::is_remote(location)).then(|| location.into());
-        let repository = Self { directory, ..Self::new(Arc::new(store::open_store(location, settings)?), protection) };
+        let directory: Option<PathBuf> = (!store::is_remote(location)).then(|| location.into());
+        let canonical_path = directory.as_ref().and_then(|directory| directory.canonicalize().ok());
+        let repository = Self {
+            directory,
+            location: canonical_path.map_or(location.trim_end_matches('/').to_owned(), |it| it.display().to_string()),
+            ..Self::new(Arc::new(store::open_store(location, settings)?), protection)
+        };
         let metadata = with_retries(FIRST_REQUEST_RETRY_TIMEOUT, || repository.storage.fetch(METADATA_FILE))
             .await?
             .ok_or_else(missing)?;
@@ -162,7 +176,8 @@ impl Repository {
             with_retries(FIRST_REQUEST_RETRY_TIMEOUT, || async { Ok(store.list_with_delimiter(None).await?) }.boxed())
                 .await?;
         let mut names = listing.objects.iter().map(|object| &object.location).chain(&listing.common_prefixes);
-        if let Some(found) = names.find(|name| name.as_ref() != "lost+found") {
+        // A storage console represents a folder by an empty object, whose name within that folder is empty.
+        if let Some(found) = names.find(|name| !["", "lost+found"].contains(&name.as_ref())) {
             return Err(BackupFault::NotEmpty { directory: location.into(), existing_entry: found.to_string() }.into());
         }
         write_metadata(&store, &protection).await?;
@@ -248,6 +263,10 @@ impl Repository {
 
 /// Parses an object's file name as exactly `N` numbers separated by hyphens.
 pub(crate) fn parse_name_numbers<const N: usize>(object: &ObjectMeta) -> Option<[u64; N]> {
-    let numbers = object.location.filename()?.split('-').map(|number| number.parse().ok());
+    parse_path_numbers(object.location.as_ref())
+}
+
+pub(crate) fn parse_path_numbers<const N: usize>(path: &str) -> Option<[u64; N]> {
+    let numbers = path.rsplit('/').next()?.split('-').map(|number| number.parse().ok());
     numbers.collect::<Option<Vec<u64>>>()?.try_into().ok()
 }

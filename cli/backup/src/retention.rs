@@ -14,6 +14,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ledger::coverage::BatchSet;
 use node::backup::BackupManifest;
 use seams::saturating;
 
@@ -156,13 +157,10 @@ impl Repository {
         // missing from the archive.
         let unsearched_snapshots = match (plan.log_retention, space) {
             (Some(_), StorageSpaceStatus::Available) => {
-                self.unsearched_snapshots(
-                    self,
-                    &self
-                        .missing_batches(plan, &self.list_log_object_ranges().await?, u64::MAX, clocks.local_ms)
-                        .await?,
-                )
-                .await?
+                let stored =
+                    self.list_log(0).await?.batches().difference(&self.scrub_record().await?.log_damage.absent);
+                let first_required = self.first_required_batch(plan.log_retention, &stored, clocks.local_ms).await?;
+                self.unsearched_snapshots(self, &BatchSet::from(first_required..=u64::MAX).difference(&stored)).await?
             }
             _ => Vec::new(),
         };
@@ -198,19 +196,24 @@ impl Repository {
                 self.delete(vec![snapshot.path_in(EXPIRED_SNAPSHOTS_DIRECTORY)]).await?;
             }
         }
-        match (self.delete_unused_chunks().await?, plan.log_retention) {
-            (None, _) | (_, Some(LogRetention::Forever)) => {}
-            (Some(batch), Some(LogRetention::Period(retention))) => {
-                self.expire_log(batch, Some(age_calculator.cutoff_ms(retention))).await?
+        if let Some(oldest) = self.delete_unused_chunks().await? {
+            // A prover that recovers from a checkpoint needs the log after it.
+            let batch =
+                self.expire_checkpoints(&oldest, retention).await?.map_or(oldest.batch, |it| it.min(oldest.batch));
+            match plan.log_retention {
+                Some(LogRetention::Forever) => {}
+                Some(LogRetention::Period(period)) => {
+                    self.expire_log(batch, Some(age_calculator.cutoff_ms(period))).await?
+                }
+                None => self.expire_log(batch, None).await?,
             }
-            (Some(batch), None) => self.expire_log(batch, None).await?,
         }
         Ok(expiring_snapshots.len())
     }
 
-    /// Deletes the file chunks that no snapshot refers to. Returns the batch of the oldest readable snapshot, before
-    /// which the log is not needed. This cannot race with a snapshot upload, because both run in the same task.
-    async fn delete_unused_chunks(&self) -> Result<Option<u64>, RepositoryFault> {
+    /// Deletes the file chunks that no snapshot refers to. Returns the oldest readable snapshot, before
+    /// which no restore needs the log. This cannot race with a snapshot upload, because both run in the same task.
+    async fn delete_unused_chunks(&self) -> Result<Option<SnapshotName>, RepositoryFault> {
         let readable_snapshots = self.snapshots_including_expired().await?;
         if !self.pinned_snapshots().await?.is_subset(&readable_snapshots) {
             tracing::info!("a reader pinned a snapshot during its deletion, so its files are retained for now");
@@ -229,7 +232,7 @@ impl Repository {
         let Some(oldest) = readable_snapshots.first() else { return Ok(None) };
         let chunks = self.list(CHUNKS_DIRECTORY).await?.into_iter().map(|chunk| String::from(chunk.location));
         self.delete(chunks.filter(|chunk| !needed_chunks.contains(chunk)).collect()).await?;
-        Ok(Some(oldest.batch))
+        Ok(Some(*oldest))
     }
 
     /// Returns the time at which a snapshot expired, by the ledger's clock, and the snapshot's manifest.

@@ -1,19 +1,24 @@
 //! Keeps a repository up to date. The log is copied concurrently with snapshots, because a snapshot can take hours.
 
+mod checkpoints;
+mod confirmation;
 mod maintenance;
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use ledger::SignedHead;
 use node::backup::{BackupManifest, BackupProgressCallback};
 use proto::convert::{batch_set_from_wire, batch_set_to_wire};
 use proto::{Problem, ProblemKind, wire};
-use seams::Clock;
+use seams::{Clock, Compute, Entropy};
 use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::confirmation::ArchiveRole;
+use crate::copies::NodeCopies;
 use crate::guards::Safeguard;
 use crate::lineage::RecordedIdentityAndHead;
 use crate::log::{LogEnd, contiguous_objects_after};
@@ -49,6 +54,25 @@ pub struct BackupPlan {
     /// How long the log of batches is retained (`--keep-log`). Setting this makes the repository the ledger's archive.
     /// If `None`, the log expires with the snapshots.
     pub log_retention: Option<LogRetention>,
+    /// The rate at which the repository is reread to find damage, or 0 if it is not.
+    pub scrub_bytes_per_second: u64,
+    /// Whether the operator has confirmed that this repository replaces the ledger's archive, even without its log.
+    pub replaces_archive: bool,
+    /// Whether the operator has requested a shorter retention than `log_retention`, but has not confirmed it.
+    pub has_unconfirmed_log_retention: bool,
+}
+
+/// The time, threads and randomness that a [`BackupJob`] uses.
+#[derive(Debug, Clone)]
+pub struct BackupEnvironment {
+    /// The local clock.
+    pub clock: Arc<dyn Clock>,
+    /// The threads that verify signatures.
+    pub compute: Arc<dyn Compute>,
+    /// The source of the repository's id.
+    pub entropy: Arc<dyn Entropy>,
+    /// Whether snapshots are searched for missing batches. That needs RocksDB, which a simulation cannot run.
+    pub searches_snapshots: bool,
 }
 
 /// The result of storing one snapshot in the repository.
@@ -69,7 +93,7 @@ pub struct SnapshotSummary {
 pub struct BackupJob<N> {
     repository: Repository,
     nodes: Vec<N>,
-    clock: Arc<dyn Clock>,
+    environment: BackupEnvironment,
     plan: BackupPlan,
     /// The repository's cluster identity and newest head, cached. `None` if they must be read again, for example after
     /// a write with an unknown result.
@@ -84,7 +108,11 @@ pub struct BackupJob<N> {
     maintenance_trigger: Notify,
     repository_report: watch::Sender<wire::RepositoryReport>,
     previous_repository: Option<PreviousRepository>,
-    has_copied_previous_repository: AtomicBool,
+    archive_role: seams::sync::Mutex<ArchiveRole>,
+    /// The index of the node that last confirmed another node's copy of a batch.
+    witness_index: AtomicUsize,
+    /// Whether retention may have deleted log objects since the last maintenance round.
+    has_enforced_retention: AtomicBool,
     /// Whether the placeholder object that reserves storage space was deleted because the storage was full. The
     /// placeholder is not recreated, because that would fill the storage again.
     has_released_reserved_space: AtomicBool,
@@ -101,18 +129,19 @@ struct LogBackupCursor {
 
 impl<N: BackupNode> BackupJob<N> {
     /// Creates a job. `repository` must come from a [`crate::WriterLease`].
-    pub fn new(repository: Repository, nodes: Vec<N>, clock: Arc<dyn Clock>, plan: BackupPlan) -> Self {
+    pub fn new(repository: Repository, nodes: Vec<N>, environment: BackupEnvironment, plan: BackupPlan) -> Self {
         let BackupPlan { snapshot_interval, log_backup_interval: log_interval, .. } = plan;
         Self {
             repository,
             nodes,
-            clock,
+            environment,
             plan,
             recorded_identity_and_head: Mutex::new(None),
             has_verified_a_node: AtomicBool::new(false),
             metrics: watch::Sender::new(BackupMetrics {
                 snapshot_interval,
                 log_backup_interval: log_interval,
+                has_unconfirmed_log_retention: plan.has_unconfirmed_log_retention,
                 ..BackupMetrics::default()
             }),
             snapshot_trigger: Notify::new(),
@@ -120,7 +149,9 @@ impl<N: BackupNode> BackupJob<N> {
             maintenance_trigger: Notify::new(),
             repository_report: watch::Sender::default(),
             previous_repository: None,
-            has_copied_previous_repository: AtomicBool::new(false),
+            archive_role: seams::sync::Mutex::default(),
+            witness_index: AtomicUsize::new(0),
+            has_enforced_retention: AtomicBool::new(false),
             has_released_reserved_space: AtomicBool::new(false),
         }
     }
@@ -151,7 +182,7 @@ impl<N: BackupNode> BackupJob<N> {
     pub async fn reclaim_storage_space(&self) -> Result<(), RepositoryFault> {
         let (_, ledger_ms) =
             self.try_each_node(0, async |node: &N| Ok(self.verify_node(node).await?.1.ledger_time_ms)).await?;
-        let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms };
+        let clocks = ClockReadings { local_ms: self.environment.clock.unix_millis(), ledger_ms };
         let expired_snapshots = self.repository.enforce_retention(&self.plan, clocks, StorageSpaceStatus::Full).await?;
         self.has_released_reserved_space.store(true, Ordering::Relaxed);
         self.repository.release_reserved_space().await?;
@@ -172,17 +203,21 @@ impl<N: BackupNode> BackupJob<N> {
     /// # Errors
     /// If the storage fails, or no node of the ledger can be used.
     pub async fn run_once(&self, progress: BackupProgressCallback<'_>) -> Result<SnapshotSummary, RepositoryFault> {
+        self.archive_role.lock().is_single_run = true;
         let summary = self.take_snapshot(progress).await?;
         let mut cursor = LogBackupCursor::default();
         retry_while_catching_up(async || self.copy_log(&mut cursor).await).await?;
-        match Box::pin(self.run_maintenance(&mut None)).await {
+        if let Err(fault) = Box::pin(self.store_checkpoints(&mut Default::default())).await {
+            tracing::warn!(%fault, "the provers' checkpoints could not be stored. The next run tries again");
+        }
+        match Box::pin(self.maintain_once()).await {
             // Treat a failure of backfilling or indexing as a warning. The backup itself is complete, and the user
             // requested neither an archive nor a copy of a previous repository.
             Err(fault) if self.plan.log_retention.is_none() && self.previous_repository.is_none() => {
                 tracing::warn!(%fault, "the log could not be completed or indexed. The next run tries again")
             }
             Err(fault) => return Err(fault),
-            Ok(_) => {}
+            Ok(()) => {}
         }
         if self.plan.log_retention.is_some() {
             // Run the log backup again, which tells the ledger that the backfilled batches are now archived.
@@ -202,11 +237,12 @@ impl<N: BackupNode> BackupJob<N> {
             result = self.snapshot_loop() => result,
             result = self.log_backup_loop() => result,
             result = Box::pin(self.maintenance_loop()) => result,
+            result = Box::pin(self.checkpoint_loop()) => result,
         }
     }
 
     fn now(&self) -> Duration {
-        Duration::from_millis(self.clock.unix_millis())
+        Duration::from_millis(self.environment.clock.unix_millis())
     }
 
     fn record_failure_unless_fatal(&self, part: &str, fault: RepositoryFault) -> Result<(), RepositoryFault> {
@@ -353,7 +389,8 @@ impl<N: BackupNode> BackupJob<N> {
         tracing::info!("taking a snapshot");
         let open = async |node: &N| {
             let (_, report) = self.verify_node(node).await?;
-            let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms: report.ledger_time_ms };
+            let clocks =
+                ClockReadings { local_ms: self.environment.clock.unix_millis(), ledger_ms: report.ledger_time_ms };
             let mut parts = node.snapshot(request.clone()).await?;
             let begin = read_snapshot_header(&mut parts).await?;
             report.require_incarnation(&begin.incarnation)?;
@@ -373,6 +410,7 @@ impl<N: BackupNode> BackupJob<N> {
         // Report success even if old snapshots cannot be deleted. Otherwise, storage that forbids deletion would make
         // the job retry the snapshot for ever.
         let expiry_result = self.repository.enforce_retention(&self.plan, clocks, StorageSpaceStatus::Available).await;
+        self.has_enforced_retention.fetch_or(self.plan.retention.is_some(), Ordering::Relaxed);
         let expired_snapshots =
             expiry_result.or_else(|fault| self.record_failure_unless_fatal("expiry", fault).map(|()| 0))?;
         let (batch, bytes) = (manifest.head().batch, manifest.snapshot_manifest().total_bytes());
@@ -408,7 +446,7 @@ impl<N: BackupNode> BackupJob<N> {
             let RepositoryFault::Forked(reason) = fault else { return fault };
             Problem::new(ProblemKind::DoubtfulAnswer, format!("discarded a snapshot: {reason}")).into()
         })?;
-        let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms: report.ledger_time_ms };
+        let clocks = ClockReadings { local_ms: self.environment.clock.unix_millis(), ledger_ms: report.ledger_time_ms };
         let mut lineage = guard.take().unwrap_or_default();
         self.repository.record_identity(&mut lineage, &report).await?;
         self.repository.store_manifest(manifest, taken_ms).await?;
@@ -439,6 +477,7 @@ impl<N: BackupNode> BackupJob<N> {
                 // Store the retention setting only after the first log backup, which proves that this process is
                 // backing up the repository's own ledger.
                 if let Some(retention) = self.plan.log_retention {
+                    self.load_archive_identity().await?;
                     self.repository.set_log_retention(retention).await?;
                 }
                 self.maintenance_trigger.notify_one();
@@ -449,7 +488,16 @@ impl<N: BackupNode> BackupJob<N> {
                 metrics.log_storage_failed = false;
             });
             let batches_since_signed_head = last_signed.map_or(0, |head| head.batch) + 1..=end.head.batch;
-            if let Some(signed) = signed.filter(|signed| batches_since_signed_head.contains(&signed.head.batch)) {
+            // A head with an invalid signature would prevent offline audits until the next batch.
+            let is_usable = |signed: &SignedHead| {
+                let signers: Vec<_> = signed.signatures.iter().map(|signature| signature.node).collect();
+                batches_since_signed_head.contains(&signed.head.batch)
+                    && signed.signers_among(&signers) == signers.len()
+            };
+            if let Some(signed) = signed.filter(is_usable) {
+                if last_signed.is_none_or(|head| head.epoch != signed.head.epoch) {
+                    self.repository.set_signed_changes(&node.signed_changes().await?).await?;
+                }
                 self.repository.add_signed_head(&signed, *last_signed).await?;
                 *last_signed = Some(signed.head);
             }
@@ -459,9 +507,20 @@ impl<N: BackupNode> BackupJob<N> {
         Ok(())
     }
 
+    /// Returns a reader of verified copies that starts with `node`, which must be one of this job's nodes.
+    fn copies_from<'a>(&'a self, node: &N, report: &'a NodeReport) -> NodeCopies<'a, N> {
+        NodeCopies {
+            nodes: &self.nodes,
+            source_index: self.nodes.iter().position(|other| std::ptr::eq(other, node)).unwrap_or_default(),
+            report,
+            witness_index: &self.witness_index,
+            compute: &self.environment.compute,
+        }
+    }
+
     async fn append_batches(&self, node: &N, report: &NodeReport, end: &mut LogEnd) -> Result<(), RepositoryFault> {
         let first_new_batch = end.head.batch + 1;
-        let result = self.repository.append_log(node, report, end).await;
+        let result = Box::pin(self.repository.append_log(&self.copies_from(node, report), end)).await;
         self.repository_report.send_modify(|it| {
             it.log = batch_set_to_wire(&batch_set_from_wire(&it.log).union(&(first_new_batch..=end.head.batch).into()))
         });
@@ -490,10 +549,10 @@ impl<N: BackupNode> BackupJob<N> {
     /// Finds the position at which the log backup resumes. The search starts at the newest snapshot that the stored log
     /// reaches, and follows the log to its end or first gap. Batches after a gap are copied again.
     async fn find_log_end(&self, node: &N) -> Result<Option<LogEnd>, RepositoryFault> {
-        let log = self.repository.list_log_object_ranges().await?;
-        let highest = log.iter().map(|(_, last)| *last).max().unwrap_or_default();
+        let highest = self.repository.list_log(0).await?.batches().last().unwrap_or_default();
         let snapshots = self.repository.snapshots().await?;
         let from = snapshots.iter().map(|snapshot| snapshot.batch).rfind(|batch| *batch <= highest).unwrap_or(highest);
+        let log = self.repository.log_objects_with(from..=u64::MAX).await?;
         let objects: Vec<_> =
             log.iter().copied().filter(|(_, last)| *last == from).chain(contiguous_objects_after(&log, from)).collect();
         match self.repository.find_log_end(&objects).await? {

@@ -79,6 +79,11 @@ impl StorageSettings {
         &self.0
     }
 
+    /// Lists the variables that look like storage settings but have no effect, such as misspelt ones.
+    pub fn unread_variables(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str).filter(|name| providers::is_unread_variable(name))
+    }
+
     /// Returns the custom endpoint URL configured for `location`, or `None` if the provider's default is used.
     #[must_use]
     pub fn endpoint(&self, location: &str) -> Option<&str> {

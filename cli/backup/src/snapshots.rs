@@ -18,7 +18,7 @@ pub(crate) const SNAPSHOTS_DIRECTORY: &str = "snapshots";
 pub(crate) const CHUNKS_DIRECTORY: &str = "chunks";
 /// The size of the chunks into which snapshot files are split, in bytes. Chunking keeps requests short, and an
 /// interrupted upload leaves no partial data.
-const CHUNK_BYTES: usize = 8 << 20;
+pub(crate) const CHUNK_BYTES: usize = 8 << 20;
 
 /// Identifies a snapshot in its repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

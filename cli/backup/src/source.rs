@@ -4,12 +4,15 @@
 use std::collections::BTreeSet;
 
 use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
 use client::Numbered;
 use futures::stream::BoxStream;
 use ledger::batch::BatchRecord;
 use ledger::coverage::ProofCoverage;
+use ledger::governance::SignedChange;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
-use ledger::{Head, SignedHead};
+use ledger::policy::PolicyRecord;
+use ledger::{Head, Party, SignedHead};
 use proto::{Problem, ProblemKind, wire};
 
 use crate::guards::Safeguard;
@@ -18,6 +21,20 @@ use crate::guards::Safeguard;
 pub type BatchRecordStream = BoxStream<'static, Result<BatchRecord, Problem>>;
 /// A snapshot from a node: its manifest, then its files.
 pub type SnapshotStream = BoxStream<'static, Result<wire::BackupPart, tonic::Status>>;
+
+/// A prover's checkpoint, followed by its [signature](client::archive::CheckpointSignature).
+pub type CheckpointStream = BoxStream<'static, Result<Bytes, Problem>>;
+
+/// A registered prover that has told the nodes where it serves its checkpoints.
+#[derive(Debug, Clone)]
+pub struct RunningProver {
+    /// The prover's key.
+    pub key: Party,
+    /// The address of the prover's HTTP server.
+    pub address: String,
+    /// The last batch that the prover has attested.
+    pub last_attested_batch: u64,
+}
 
 /// A cluster's incarnation id and members, which distinguish it from other clusters with the same ledger name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -31,6 +48,8 @@ pub struct ClusterIdentity {
 /// A node's state after it has applied every write that its cluster has acknowledged.
 #[derive(Debug, Clone)]
 pub struct NodeReport {
+    /// The node's id.
+    pub node: u64,
     /// The node's newest ledger head.
     pub head: Head,
     /// The identity of the node's cluster.
@@ -74,6 +93,14 @@ pub trait BackupNode {
     async fn subtree_hashes(&self, requested: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem>;
     /// Returns which of the ledger's batches are proved, and which are archived.
     async fn proof_coverage(&self) -> Result<ProofCoverage, Problem>;
+    /// Returns the changes of a party's signing policy, oldest first.
+    async fn policy_records(&self, party: &Party) -> Result<Vec<PolicyRecord>, Problem>;
+    /// Returns all changes that the ledger's governors have signed.
+    async fn signed_changes(&self) -> Result<Vec<SignedChange>, Problem>;
+    /// Returns the provers that have recently reported to the node.
+    async fn provers(&self) -> Result<Vec<RunningProver>, Problem>;
+    /// Downloads the newest checkpoint that a prover has attested, or returns `None` if it has none yet.
+    async fn checkpoint(&self, prover: &RunningProver) -> Result<Option<CheckpointStream>, Problem>;
     /// Reports to the ledger which batches and attestations the archive has stored.
     async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem>;
 }

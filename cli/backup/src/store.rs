@@ -38,15 +38,22 @@ pub(crate) trait ObjectStorage: Debug + Send + Sync {
     fn store<'a>(&'a self, name: &'a str, content: Bytes) -> StorageFuture<'a, ()>;
     fn list_objects<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>>;
     fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()>;
-    /// Lists the objects whose names are between `after` and `until`, and possibly others. Pass `until` only if the
-    /// storage lists objects in sorted order.
-    fn list_objects_between<'a>(
+    /// Lists the first `limit` objects whose names are between `after` and `until`, in order.
+    fn list_page<'a>(
         &'a self,
         directory: &'a str,
-        _after: &'a str,
-        _until: Option<&'a str>,
+        after: &'a str,
+        until: &'a str,
+        limit: usize,
     ) -> StorageFuture<'a, Vec<ObjectMeta>> {
-        self.list_objects(directory)
+        async move {
+            let mut objects = self.list_objects(directory).await?;
+            objects.retain(|object| after < object.location.as_ref() && object.location.as_ref() < until);
+            objects.sort_unstable_by(|one, other| one.location.cmp(&other.location));
+            objects.truncate(limit);
+            Ok(objects)
+        }
+        .boxed()
     }
 }
 
@@ -69,17 +76,16 @@ impl ObjectStorage for Arc<dyn ObjectStore> {
         async move { Ok(self.list(Some(&directory.into())).try_collect().await?) }.boxed()
     }
 
-    fn list_objects_between<'a>(
+    fn list_page<'a>(
         &'a self,
         directory: &'a str,
         after: &'a str,
-        until: Option<&'a str>,
+        until: &'a str,
+        limit: usize,
     ) -> StorageFuture<'a, Vec<ObjectMeta>> {
-        let is_in_range = move |object: &ObjectMeta| {
-            std::future::ready(Ok(until.is_none_or(|until| object.location.as_ref() < until)))
-        };
+        let is_in_range = move |object: &ObjectMeta| std::future::ready(Ok(object.location.as_ref() < until));
         let objects = self.list_with_offset(Some(&directory.into()), &after.into()).try_take_while(is_in_range);
-        async move { Ok(objects.try_collect().await?) }.boxed()
+        async move { Ok(objects.take(limit).try_collect().await?) }.boxed()
     }
 
     fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()> {
@@ -190,6 +196,13 @@ mod tests {
             fetch_from_mock_server(vec!["HTTP/1.1 403 Forbidden\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"])
                 .await;
         assert!(matches!(read, Err(RepositoryFault::StoreFailed(_))), "{read:?}");
+        let expired =
+            "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 25\r\n\r\n<Code>ExpiredToken</Code>";
+        let (read, requests) = fetch_from_mock_server(vec![expired]).await;
+        assert!(matches!(read, Err(RepositoryFault::StoreFailed(_))) && requests == 1, "{read:?}");
+        let slow =
+            "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 27\r\n\r\n<Code>RequestTimeout</Code>";
+        assert!(fetch_from_mock_server(vec![slow, COMPLETE_RESPONSE]).await.0.is_ok());
     }
 
     #[tokio::test]

@@ -17,6 +17,7 @@ use seams::{OsEntropy, next_u64};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::checkpoints::{CHECKPOINT_CHUNKS_DIRECTORY, CHECKPOINTS_DIRECTORY};
 use crate::guards::Safeguard;
 use crate::lineage::IDENTITIES_DIRECTORY;
 use crate::log::LOG_DIRECTORY;
@@ -124,8 +125,21 @@ fn remove_unfinished_uploads(directory: &Path) {
     // Create the directory in which readers mark snapshots as in use. Creating it before any reader does makes the
     // writer its owner, so the writer can list every user's entries.
     drop(fs::create_dir(directory.join(PINS_DIRECTORY)));
-    let archive_directories =
-        ["heads", "restores", "retention", "searched", "index/1/runs", "index/1/keys", "index/1/trees"];
+    let archive_directories = [
+        "heads",
+        "restores",
+        "retention",
+        "searched",
+        "index/1/runs",
+        "index/1/keys",
+        "index/1/trees",
+        "ids",
+        "confirmed",
+        "scrub",
+        "changes",
+        CHECKPOINTS_DIRECTORY,
+        CHECKPOINT_CHUNKS_DIRECTORY,
+    ];
     for subdirectory in [
         "",
         SNAPSHOTS_DIRECTORY,
@@ -267,7 +281,10 @@ impl Repository {
             let renewal_result = timeout(LEASE_RENEWAL_INTERVAL, self.renew_lease(id, &content)).await;
             pause = if renewal_result.is_err() { Duration::ZERO } else { LEASE_RENEWAL_INTERVAL };
             if !matches!(renewal_result, Ok(Ok(()))) {
-                tracing::debug!(renewed = ?renewal_result, "the writer's claim was not renewed");
+                tracing::warn!(
+                    result = ?renewal_result,
+                    "the writer's lease was not renewed, so a second writer could take over. The storage must allow overwriting"
+                );
             }
         }
     }

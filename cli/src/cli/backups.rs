@@ -3,6 +3,7 @@
 mod find;
 mod remote;
 mod reporting;
+mod source;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,22 +12,21 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use ::backup::{
-    ArchiveReader, BackupJob, BackupMetrics, BackupPlan, LogRetention, LossDetectionOptions, PreviousRepository,
+    BackupEnvironment, BackupJob, BackupMetrics, BackupPlan, LogRetention, LossDetectionOptions, PreviousRepository,
     RecoveryTarget, Repository, RepositoryFault, SnapshotPin, WriterLease, assemble_backup, restorable_ranges,
 };
 use ::node::backup::{Backup, BackupFault, FILES_DIRECTORY, MANIFEST_FILE};
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
-use client::archive::{ArchivedRestore, LogArchive};
+use client::archive::ArchivedRestore;
 use json::proofs::to_batch_range_views;
 use ledger::Head;
 use ledger::coverage::BatchSet;
-use proto::{Problem, ProblemKind};
-use seams::SystemClock;
+use seams::{Clock, OsEntropy, SystemClock, ThreadPool};
 use serde_json::json;
 use service::health::{HealthMonitor, ProcessHealth};
 use service::http::{HttpServer, Router, with_probes_and_metrics};
-use service::settings::LogFormat;
+use service::settings::{LogFormat, trim_quotes};
 use tls::Identity;
 use tokio::sync::watch;
 
@@ -35,6 +35,7 @@ use super::text::{format_columns, format_size};
 use super::{parsers, progress};
 use remote::RemoteNode;
 use reporting::BackupStatusReporter;
+pub(super) use source::{ArchiveSource, ArchiveSourceArguments, describe_offline_head, simplify_archive_error};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BackupsCommand {
@@ -55,12 +56,6 @@ pub(super) struct RepositoryArguments {
     /// Print JSON instead of text
     #[arg(long)]
     json: bool,
-}
-
-impl RepositoryArguments {
-    async fn open(&self) -> Result<Repository, RepositoryFault> {
-        Repository::open(&self.repository, self.key_file.as_deref()).await
-    }
 }
 
 /// Back up a running ledger continuously: take periodic snapshots, and copy every batch between them
@@ -90,7 +85,8 @@ pub(super) struct BackupsRunArguments {
     #[arg(long, env = "SERIATIM_BACKUP_KEEP", value_name = "TIME", value_parser = parse_retention)]
     keep: Option<Duration>,
     /// How long to keep the log of batches and attestations: `forever`, or a period. This makes the repository the
-    /// ledger's archive. The setting is stored in the repository [default: the log expires with the snapshots]
+    /// ledger's archive. The setting is stored in the repository, and shortening it needs `--accept-lost old-batches`
+    /// [default: the log expires with the snapshots]
     #[arg(long, env = "SERIATIM_BACKUP_KEEP_LOG", value_name = "TIME", value_parser = parse_log_retention)]
     keep_log: Option<LogRetention>,
     /// Copy the earlier log from this repository: the one that the ledger was restored from, or one that is being
@@ -100,6 +96,9 @@ pub(super) struct BackupsRunArguments {
     /// File with the key of the --continue-from repository, or `none` if it is not encrypted [default: --key-file]
     #[arg(long, env = "SERIATIM_BACKUP_PREVIOUS_KEY_FILE", value_name = "FILE")]
     previous_key_file: Option<PathBuf>,
+    /// Rate limit for rereading the repository to find damage, or 0 to stop. A request counts as at least 128 KiB
+    #[arg(long, env = "SERIATIM_BACKUP_SCRUB_BYTES_PER_SECOND", value_name = "BYTES", default_value_t = 2 << 20)]
+    scrub_bytes_per_second: u64,
     /// Take one snapshot, copy the batches since the last run, and exit
     #[arg(long)]
     once: bool,
@@ -107,8 +106,8 @@ pub(super) struct BackupsRunArguments {
     /// different volume from the repository [default: the repository's parent directory; none for object storage]
     #[arg(long, env = "SERIATIM_BACKUP_STATE_DIR", value_name = "DIRECTORY")]
     state_dir: Option<PathBuf>,
-    /// Set to `repository` for one run to create a new repository after the previous one was lost or moved [default:
-    /// refuse to start]
+    /// Confirm a loss, for one run: `repository` creates a new repository after the previous one was lost, `archive`
+    /// makes this repository the ledger's archive instead of another, and `old-batches` applies a shorter --keep-log
     #[arg(long, env = "SERIATIM_ACCEPT_LOST", value_name = "STATE")]
     accept_lost: Option<String>,
     /// Address to serve health and metrics on, without TLS
@@ -145,36 +144,6 @@ pub(super) fn parse_log_retention(text: &str) -> Result<LogRetention, String> {
     parse_retention(text)
         .map(LogRetention::Period)
         .map_err(|reason| format!("{reason}. To delete nothing, write `forever`"))
-}
-
-// Options for reading pruned history from the archive, in addition to the nodes.
-#[derive(Debug, Args)]
-pub(super) struct ArchiveSourceArguments {
-    /// Read the history that the nodes have pruned from this backup repository
-    #[arg(long, value_name = "REPOSITORY")]
-    archive: Option<String>,
-    /// File with the key of an encrypted repository
-    #[arg(long, env = "SERIATIM_BACKUP_KEY_FILE", value_name = "FILE")]
-    key_file: Option<PathBuf>,
-}
-
-impl ArchiveSourceArguments {
-    pub(super) async fn open(&self) -> anyhow::Result<Option<Arc<dyn LogArchive>>> {
-        let Some(location) = &self.archive else { return Ok(None) };
-        service::telemetry::init(LogFormat::Text);
-        Ok(Some(Arc::new(ArchiveReader::new(Repository::open(location, self.key_file.as_deref()).await?))))
-    }
-}
-
-/// Converts an archive read error to a plain message, so that the CLI does not print the error code's standard advice,
-/// which applies only to nodes.
-pub(super) fn simplify_archive_error(fault: anyhow::Error) -> anyhow::Error {
-    let is_archive_problem =
-        |it: &&Problem| matches!(it.kind, ProblemKind::StorageFailed | ProblemKind::PositionUnavailable);
-    match fault.downcast_ref::<Problem>().filter(is_archive_problem) {
-        Some(problem) => anyhow!(problem.message.clone()),
-        None => fault,
-    }
 }
 
 // Options that select a backup within a repository. This is not a doc comment, because clap would use that as the
@@ -262,6 +231,7 @@ async fn back_up(arguments: BackupsRunArguments, lease_slot: &OnceLock<WriterLea
         keep_log,
         continue_from,
         previous_key_file,
+        scrub_bytes_per_second,
         once,
         state_dir,
         accept_lost,
@@ -274,23 +244,40 @@ async fn back_up(arguments: BackupsRunArguments, lease_slot: &OnceLock<WriterLea
     let access = endpoints.access()?;
     let nodes: Vec<_> =
         access.addresses.iter().map(|address| RemoteNode::connect(&access, address)).collect::<Result<_, _>>()?;
-    let record =
-        LossDetectionOptions { state_dir: state_dir.as_deref(), accepted_state_losses: accept_lost.as_deref() };
-    let repository = record
+    let (confirmations, other_losses): (Vec<_>, Vec<_>) = trim_quotes(accept_lost.as_deref().unwrap_or_default())
+        .split(',')
+        .map(str::trim)
+        .partition(|name| ["archive", "old-batches"].contains(name));
+    for name in &confirmations {
+        tracing::warn!("remove `--accept-lost {name}` after this run, or it may confirm a later mistake");
+    }
+    let other_losses = other_losses.join(",");
+    let record = LossDetectionOptions { state_dir: state_dir.as_deref(), accepted_state_losses: Some(&other_losses) };
+    let (repository, was_lost) = record
         .open_or_create(&repository_arguments.repository, repository_arguments.key_file.as_deref())
         .await
         .map_err(to_error)?;
-    let keep_log = keep_log.or(repository.log_retention().await.map_err(to_error)?);
+    let stored_keep_log = repository.log_retention().await.map_err(to_error)?;
+    let is_unconfirmed = keep_log.zip(stored_keep_log).is_some_and(|(new, stored)| new.is_shorter_than(stored))
+        && !confirmations.contains(&"old-batches");
+    if is_unconfirmed {
+        tracing::warn!(
+            "--keep-log is shorter than the repository's setting, which stays in effect. To delete the older batches, start \
+             the process once with `--accept-lost old-batches`"
+        );
+    }
+    let keep_log = keep_log.filter(|_| !is_unconfirmed).or(stored_keep_log);
     let key_file = previous_key_file.or(repository_arguments.key_file.clone()).filter(|file| file != Path::new("none"));
-    let previous =
-        continue_from.filter(|location| !location.is_empty()).map(|location| PreviousRepository { location, key_file });
+    let previous = continue_from.filter(|location| !location.is_empty());
     anyhow::ensure!(
         previous.is_none() || keep_log.is_some() || keep.is_none(),
         "the copied log would expire with the snapshots: use --continue-from together with --keep-log"
     );
     anyhow::ensure!(
-        previous.as_ref().is_none_or(|previous| std::path::absolute(&previous.location).ok()
-            != std::path::absolute(&repository_arguments.repository).ok()),
+        previous
+            .as_ref()
+            .is_none_or(|previous| std::path::absolute(previous).ok()
+                != std::path::absolute(&repository_arguments.repository).ok()),
         "a repository cannot continue itself: back up into a new one, and name the old one with --continue-from"
     );
     let plan = BackupPlan {
@@ -298,8 +285,17 @@ async fn back_up(arguments: BackupsRunArguments, lease_slot: &OnceLock<WriterLea
         log_backup_interval: log_every,
         retention: keep,
         log_retention: keep_log,
+        scrub_bytes_per_second,
+        replaces_archive: was_lost || confirmations.contains(&"archive"),
+        has_unconfirmed_log_retention: is_unconfirmed,
     };
-    let job = BackupJob::new(repository.clone(), nodes, Arc::new(SystemClock), plan);
+    let environment = BackupEnvironment {
+        clock: Arc::new(SystemClock),
+        compute: Arc::new(ThreadPool::new(service::resources::available_cores().get())?),
+        entropy: Arc::new(OsEntropy),
+        searches_snapshots: true,
+    };
+    let job = BackupJob::new(repository.clone(), nodes, environment, plan);
     let mut acquired_lease = WriterLease::acquire(repository.clone()).await;
     // If the storage is too full to store the writer lease, free some space and retry. This is safe because `acquire`
     // has already checked that no other writer is running.
@@ -308,6 +304,7 @@ async fn back_up(arguments: BackupsRunArguments, lease_slot: &OnceLock<WriterLea
         acquired_lease = WriterLease::acquire(repository.clone()).await;
     }
     let acquired_lease = acquired_lease.map_err(to_error)?;
+    let previous = previous.map(|location| PreviousRepository::At { location, key_file });
     let job = job.with_lease(lease_slot.get_or_init(|| acquired_lease)).with_previous_repository(previous);
     if !once {
         let (health, routes) = start_health_monitor(&repository, job.metrics(), access.tls.clone())?;
@@ -380,7 +377,8 @@ pub(super) fn format_log_time(head: &Head) -> String {
 }
 
 async fn list(repository_arguments: &RepositoryArguments) -> Result<(), RepositoryFault> {
-    let repository = repository_arguments.open().await?;
+    let repository =
+        Repository::open(&repository_arguments.repository, repository_arguments.key_file.as_deref()).await?;
     let (mut rows, mut snapshots) =
         (vec![["SNAPSHOT", "LEDGER", "NODE", "BATCH", "SIZE"].map(str::to_owned).to_vec()], Vec::new());
     for snapshot in repository.snapshots().await? {
@@ -398,9 +396,13 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
         );
     }
     let ranges = restorable_ranges(&repository).await?;
-    let (contents, restores) = (repository.inspect().await?, repository.restores().await?);
+    let (contents, restores) = (repository.inspect(SystemClock.unix_millis()).await?, repository.restores().await?);
     let log = proto::convert::batch_set_from_wire(&contents.log);
-    let missing = BatchSet::from(1..=log.last().max(contents.snapshot_batch).unwrap_or(0)).difference(&log);
+    let missing = BatchSet::from(
+        1..=log.last().max(contents.snapshot_batch).max(contents.corrupt.last().map(|it| it.last)).unwrap_or(0),
+    )
+    .difference(&log);
+    let corrupt = proto::convert::batch_set_from_wire(&contents.corrupt);
     if repository_arguments.json {
         let recovery_point = |head: &Head| json!({ "batch": head.batch, "time": format_log_time(head) });
         let ranges: Vec<_> = ranges
@@ -410,6 +412,7 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
         let log = json!({
             "batches": to_batch_range_views(&log),
             "missing": to_batch_range_views(&missing),
+            "corrupt": to_batch_range_views(&corrupt),
             "archive": contents.is_archive,
             "keep_ms": contents.keep_log_ms,
             "restores": restores.iter().map(archived_restore_json).collect::<Vec<_>>(),
@@ -429,7 +432,8 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
             (true, Some(keep_ms)) => format!("for {}", humantime::format_duration(Duration::from_millis(keep_ms))),
         };
         let missing_text = if missing.is_empty() { String::new() } else { format!("; it lacks {missing}") };
-        let line = format!("log: {log}, kept {retention_text}{missing_text}");
+        let corrupt_text = if corrupt.is_empty() { String::new() } else { format!(" (corrupt: {corrupt})") };
+        let line = format!("log: {log}, kept {retention_text}{missing_text}{corrupt_text}");
         // Print the log summary to standard error unless the repository is an archive, because scripts may count the
         // lines of standard output.
         if contents.is_archive {

@@ -22,7 +22,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::endpoints::{Endpoints, command_error};
-use super::init::DeploymentDirectory;
+use super::init::{DeploymentDirectory, recovery_keys};
 use checks::{CheckInputs, CheckResult};
 use repository::RepositoryReader;
 
@@ -73,8 +73,7 @@ pub(super) async fn run(arguments: DoctorArguments) -> anyhow::Result<ExitCode> 
     if let Some(directory) = &directory {
         endpoints = directory.endpoints(endpoints);
     }
-    let offline_key = offline.map(|path| if path.is_dir() { path.join("backup.key") } else { path });
-    run_checks_with_offline_key(&endpoints, directory.as_ref(), offline_key, &accept, timeout, json).await
+    run_checks_with_offline_key(&endpoints, directory.as_ref(), offline, &accept, timeout, json).await
 }
 
 /// Repeats the production readiness checks until they pass or `timeout` expires, then prints the results.
@@ -91,7 +90,7 @@ pub(super) async fn run_checks(
 async fn run_checks_with_offline_key(
     endpoints: &Endpoints,
     directory: Option<&DeploymentDirectory>,
-    offline_key: Option<PathBuf>,
+    offline: Option<PathBuf>,
     accept: &[Check],
     timeout: Duration,
     as_json: bool,
@@ -101,7 +100,9 @@ async fn run_checks_with_offline_key(
     let mut certificates = directory.map(DeploymentDirectory::certificate_expiries).unwrap_or_default();
     let operator_expiry = endpoints.tls.identity()?.and_then(|identity| identity.expires());
     certificates.extend(operator_expiry.map(|expiry| ("this command".to_owned(), Some(expiry))));
-    let offline_key = offline_key
+    let recovery_keys = recovery_keys(directory, offline.as_deref());
+    let offline_key = offline
+        .map(|path| if path.is_dir() { path.join("backup.key") } else { path })
         .or_else(|| directory.map(DeploymentDirectory::offline_backup_key_path).filter(|file| file.exists()));
     let mut reader = RepositoryReader::new(directory);
     let (started, mut last_reason) = (Instant::now(), String::new());
@@ -118,6 +119,7 @@ async fn run_checks_with_offline_key(
                 deployment: directory.map(|directory| &directory.deployment),
                 repository_inspection: &repository,
                 offline_backup_key_file: offline_key.as_deref(),
+                recovery_keys: &recovery_keys,
                 now: SystemTime::now(),
             };
             Checklist::evaluate(&evidence, &accepted_checks)
@@ -186,17 +188,17 @@ impl Checklist {
     }
 
     fn json(&self) -> serde_json::Value {
-        let entry = |(check, verdict, outcome): &(Check, Verdict, CheckResult)| json!({ "check": check, "verdict": verdict.name(), "summary": outcome.summary, "findings": outcome.findings });
+        let entry = |(check, verdict, outcome): &(Check, Verdict, CheckResult)| json!({ "check": check, "verdict": verdict.name(), "summary": outcome.summary, "findings": outcome.findings, "advice": outcome.advice });
         json!({ "ready": self.failed_checks().is_empty(), "checks": self.0.iter().map(entry).collect::<Vec<_>>() })
     }
 
     fn text(&self) -> String {
         let mut lines = Vec::new();
-        for (check, verdict, CheckResult { summary, findings }) in &self.0 {
+        for (check, verdict, CheckResult { summary, findings, advice }) in &self.0 {
             let label = if *verdict == Verdict::Passed { "ok".to_owned() } else { verdict.name().to_uppercase() };
             lines.push(format!("{label:<9} {:<16} {summary}", check.name()));
-            for finding in findings {
-                lines.push(format!("          * {}", client::visible_text(&finding.problem)));
+            for (kind, finding) in findings.iter().map(|it| ("", it)).chain(advice.iter().map(|it| ("advice: ", it))) {
+                lines.push(format!("          * {kind}{}", client::visible_text(&finding.problem)));
                 lines.push(format!("            What to do: {}", finding.remedy));
             }
         }

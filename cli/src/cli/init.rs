@@ -41,6 +41,7 @@ use storage::DeploymentStorage;
 
 pub(super) use copy::{CopySecretsArguments, copy_secrets};
 pub(super) use deployment::{Deployment, DeploymentDirectory};
+pub(super) use offline::recovery_keys;
 
 /// Write the keys, certificates and settings of a hardened cluster, and finish its setup
 ///
@@ -52,7 +53,7 @@ pub(super) use deployment::{Deployment, DeploymentDirectory};
 Examples:
   # each governor sends you the public key that `seriatim key --governor FILE` prints
   seriatim init secrets/venue --platform helm --nodes 5 --governors KEY,KEY,KEY \\
-      --backups s3://BUCKET/venue --backup-env s3.env
+      --backups s3://BUCKET/venue --backup-env s3.env --archive-env s3-read-only.env
   # once the cluster runs, and again once the governors have signed
   seriatim init secrets/venue --finish
   # after a restore
@@ -121,6 +122,8 @@ struct InitSummary {
     is_new: bool,
     /// The names of the certificates that were issued.
     issued_certificates: Vec<String>,
+    /// The server that receives the backups, if they are in object storage.
+    storage_endpoint: Option<String>,
     warnings: Vec<String>,
 }
 
@@ -155,7 +158,7 @@ fn write_deployment(
     for key in deployment.governor_keys()?.iter().filter(|key| previous_keys.iter().all(|it| it.party != key.party)) {
         key.public_key_with_possession_warning();
     }
-    let storage = DeploymentStorage::read(path, options.backup_env.as_deref(), &deployment)?;
+    let storage = DeploymentStorage::read_all(path, options, &deployment)?;
     let mut directory = DeploymentDirectory::create(path, deployment, is_new)?;
 
     secrets::ensure_keys(&directory, previous.as_ref())?;
@@ -190,10 +193,20 @@ fn write_deployment(
              or for a restore. Then stop all their processes, and destroy their disks",
         );
     }
+    let log_retentions =
+        directory.deployment.log_retention().zip(previous.as_ref().and_then(Deployment::log_retention));
+    if directory.deployment.is_formed && log_retentions.is_some_and(|(new, old)| new.is_shorter_than(old)) {
+        warnings.push(
+            "the shorter --keep-log deletes nothing until you confirm it: start the backup process once with \
+             SERIATIM_ACCEPT_LOST=old-batches (docs/runbooks/archive.md)",
+        );
+    }
     let mut warnings: Vec<String> = warnings.into_iter().map(str::to_owned).collect();
     warnings.extend(storage.warnings(&directory.deployment));
     warnings.extend(offline::update_offline_directory(&directory, previous.is_none())?);
-    Ok(InitSummary { directory, is_new, issued_certificates, warnings })
+    let endpoint = |location| storage.settings.endpoint(location).unwrap_or("the provider's default").to_owned();
+    let storage_endpoint = directory.deployment.backup_bucket_url().map(endpoint);
+    Ok(InitSummary { directory, is_new, issued_certificates, storage_endpoint, warnings })
 }
 
 impl InitSummary {
@@ -249,6 +262,7 @@ impl InitSummary {
             "directory": self.directory.path(""),
             "created": self.is_new,
             "issued_certificates": self.issued_certificates,
+            "storage_endpoint": self.storage_endpoint,
             "take_offline": self.directory.key_files_to_move_offline(),
             "retention": self.retention_rows().into_iter().map(retention_row_json).collect::<Vec<_>>(),
             "warnings": self.warnings,
@@ -257,12 +271,14 @@ impl InitSummary {
     }
 
     fn text(&self) -> String {
-        let Self { directory, is_new, issued_certificates, warnings } = self;
+        let Self { directory, is_new, issued_certificates, storage_endpoint, warnings } = self;
         let deployment = &directory.deployment;
         let verb = if *is_new { "Created" } else { "Updated" };
         let mut text =
             format!("{verb} the files of the ledger {} in {}\n", deployment.ledger, directory.path("").display());
-        for (name, value) in deployment.summary_rows() {
+        for (name, value) in
+            deployment.summary_rows().into_iter().chain(storage_endpoint.clone().map(|it| ("storage endpoint", it)))
+        {
             text.push_str(&format!("\n  {name:<24}{value}"));
         }
         text.push_str("\n\nRetention:");

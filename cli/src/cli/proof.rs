@@ -1,5 +1,7 @@
 //! `seriatim proof show`: shows how a batch is proved.
 
+mod source;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -9,10 +11,8 @@ use checker::attestation::ProofStatistics;
 use checker::collect::{self, BatchClaims};
 use checker::{Chunk, Replay, Verdict};
 use clap::{Args, Subcommand};
-use client::{Client, Numbered};
-use futures::TryStreamExt;
+use client::Numbered;
 use json::verdict_name;
-use ledger::ClusterId;
 use ledger::batch::BatchRecord;
 use ledger::change::DecodedChange;
 use ledger::dependency::ConflictKind;
@@ -24,9 +24,9 @@ use prover::{ENCODER_VERSION, ProofReport, Prover, ProverSettings, TimedQuery, e
 use seams::saturating;
 use serde_json::{Value, json};
 
-use super::endpoints::Endpoints;
-use super::evidence::start_replay;
+use super::backups::describe_offline_head;
 use super::{drawing, output, progress};
+use source::EvidenceArguments;
 
 /// The maximum number of transactions that `seriatim proof show` prints in each of two lists: the critical path, and
 /// the rejected transactions.
@@ -51,6 +51,8 @@ Examples:
   seriatim proof show 17 --svg 17.svg
   # writes the proof as SMT-LIB 2; `z3` or `cvc5` must answer `unsat` for each file
   seriatim proof show 17 --smt-lib 17
+  # a batch that the nodes have pruned, with or without a running node
+  seriatim proof show 17 --archive /backups/venue --key-file backup.key
 
 Kinds of conflicts: read after write (spends or references an output that another transaction
 creates), write after write (both consume the same output), write after read (consumes an output
@@ -61,17 +63,10 @@ pub(crate) struct ShowArguments {
     #[arg(value_name = "BATCH", value_parser = clap::value_parser!(u64).range(1..))]
     batch: Option<u64>,
     #[command(flatten)]
-    endpoints: Endpoints,
-    /// The ledger's name [default: the name that the nodes report]
-    #[arg(long, value_name = "NAME")]
-    cluster: Option<String>,
+    source: EvidenceArguments,
     /// Draw the dependency graph into this SVG file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
-    /// Start from this checkpoint instead of the first batch. Use your own (`verify ledger --save-replay`) or a
-    /// prover's (`curl -f -o FILE http://PROVER:7680/v1/replay-copy`; TLS needs https and --cacert)
-    #[arg(long, visible_alias = "checkpoint", value_name = "FILE")]
-    replay_copy: Option<PathBuf>,
     /// Write the batch, its patterns and the lemmas to this directory in SMT-LIB 2 format
     #[arg(long, value_name = "DIRECTORY")]
     smt_lib: Option<PathBuf>,
@@ -101,88 +96,29 @@ struct ProvedBatch {
 }
 
 async fn show(arguments: ShowArguments) -> anyhow::Result<ExitCode> {
-    let expected = arguments.cluster.as_deref().map(ClusterId::of_name);
-    let builder = arguments.endpoints.client_builder()?;
-    let client = expected.into_iter().fold(builder, client::ClientBuilder::ledger).connect()?;
-    let cluster = client.cluster().await?.identity.cluster;
-    let start = start_replay(arguments.replay_copy.as_deref(), cluster)?;
-    let batch = match arguments.batch {
-        Some(batch) => batch,
-        None => find_latest_batch_with_transactions(&client).await?,
-    };
-    let (record, replay) = replay_until_batch(&client, start, batch).await?;
-    let attestations = client.attestations_of(batch).await?;
-    let proved_batch = prove(record, replay, attestations)?;
+    let evidence = Box::pin(arguments.source.fetch(arguments.batch)).await?;
+    let proved_batch = prove(evidence.record, evidence.replay, evidence.attestations)?;
     if let Some(file) = &arguments.svg {
-        output::write_report_file(file, &drawing::render_svg(&format!("Batch {}", batch), &proved_batch.graph))?;
+        output::write_report_file(
+            file,
+            &drawing::render_svg(&format!("Batch {}", proved_batch.record.head.batch), &proved_batch.graph),
+        )?;
         eprintln!("Wrote {}", file.display());
     }
     if let Some(directory) = &arguments.smt_lib {
         write_smt_files(directory, &Vec::from_iter(&proved_batch.chunks))?;
     }
     if arguments.json {
-        println!("{:#}", to_json(&proved_batch));
+        let mut view = to_json(&proved_batch);
+        view["offline_head"] = json!(evidence.offline_head.map(|signed| json::head(&signed.head)));
+        println!("{view:#}");
     } else {
         print(&proved_batch);
-    }
-    Ok(if proved_batch.verdict.is_proved() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// Finds the latest batch that contains transactions. A binary search locates the first batch at which the ledger
-/// reached its current transaction count.
-async fn find_latest_batch_with_transactions(client: &Client) -> anyhow::Result<u64> {
-    let newest = client.position(client::Consistency::Linearizable).await?;
-    anyhow::ensure!(
-        newest.size.get() > 0,
-        "the ledger has no transactions yet: submit one, or specify a batch from 1 to {}",
-        newest.batch
-    );
-    let (mut first, mut last) = (1, newest.batch);
-    while first < last {
-        let middle = first.midpoint(last);
-        match async { client.evidence(middle).await?.try_next().await }.await {
-            Ok(record) => {
-                if record.context("the node closed the stream: try again")?.head.size == newest.size {
-                    last = middle
-                } else {
-                    first = middle + 1
-                }
-            }
-            Err(pruned) if pruned.kind == proto::ProblemKind::PositionUnavailable => first = middle + 1,
-            Err(problem) => return Err(problem.into()),
+        if let Some(signed) = &evidence.offline_head {
+            println!("  {:<22} {}", "offline", describe_offline_head(signed));
         }
     }
-    Ok(last)
-}
-
-async fn replay_until_batch(client: &Client, mut replay: Replay, batch: u64) -> anyhow::Result<(BatchRecord, Replay)> {
-    let newest = client.position(client::Consistency::Linearizable).await?.batch;
-    let first_batch = replay.frontier().batch + 1;
-    anyhow::ensure!(
-        first_batch <= newest,
-        "the checkpoint already includes the newest batch: repeat this command after the next transaction"
-    );
-    if !(first_batch..=newest).contains(&batch) {
-        bail!("batch {batch} cannot be shown: choose one from {first_batch} to {newest}");
-    }
-    let progress = progress::proof_verification_callback();
-    let earlier_batches_result =
-        client.replay_up_to(batch - 1, &mut replay, |record| progress(record.head.batch, batch)).await;
-    if let Err(client::AuditFault::Problem(pruned @ proto::Problem { earliest_batch: Some(_), .. })) =
-        &earlier_batches_result
-    {
-        bail!(
-            "{pruned}, so the replay cannot start at batch {first_batch}. Download a recent \
-             checkpoint with `curl -f -o checkpoint http://PROVER:7680/v1/replay-copy` (TLS needs https and \
-             --cacert), and pass `--replay-copy checkpoint` to show a batch after that checkpoint. To verify \
-             earlier batches, see `seriatim verify ledger --help`"
-        );
-    }
-    let earlier_batches_result = earlier_batches_result?;
-    let (record, discrepancies) = client.cross_check_next_batch(&replay).await?;
-    progress(batch, batch);
-    earlier_batches_result.iter().chain(&discrepancies).for_each(|discrepancy| eprintln!("warning: {discrepancy}"));
-    Ok((record, replay))
+    Ok(if proved_batch.verdict.is_proved() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn write_smt_files(directory: &Path, chunks: &[&Chunk]) -> anyhow::Result<()> {
@@ -193,14 +129,21 @@ fn write_smt_files(directory: &Path, chunks: &[&Chunk]) -> anyhow::Result<()> {
         bar.set_length(total.try_into().unwrap_or(u64::MAX));
         bar.inc(1);
     };
-    let batch = export::batch_file(chunks, &progress).context("the batch cannot be exported")?;
+    let batch = export::batch_files(chunks, &progress).context("the batch cannot be exported")?;
     bar.finish_and_clear();
+    let facts = batch.facts.context(
+        "the batch's facts contradict each other, so `unsat` would prove nothing. Run `seriatim verify ledger`, and report \
+         this as a bug if it passes",
+    )?;
     let (patterns, lemmas) = (export::pattern_files(chunks)?, export::lemma_files());
-    for file in patterns.iter().chain(&lemmas).chain([&batch]) {
+    for file in patterns.iter().chain(&lemmas).chain([&batch.proof, &facts]) {
         output::write_report_file(&directory.join(format!("{}.smt2", file.name)), &file.text)?;
     }
-    eprintln!("Wrote {} obligations to {}", patterns.len() + lemmas.len() + 1, directory.display());
-    eprintln!("{}.smt2 is the whole batch. The other files are its patterns and the lemmas", batch.name);
+    eprintln!("Wrote {} obligations to {}", patterns.len() + lemmas.len() + 2, directory.display());
+    eprintln!(
+        "{}.smt2 is the whole batch, and {}.smt2 shows that its facts are consistent. The other files are its patterns and the lemmas",
+        batch.proof.name, facts.name
+    );
     Ok(())
 }
 
@@ -292,6 +235,7 @@ fn to_json(proved_batch: &ProvedBatch) -> Value {
     json!({
         "batch": record.head.batch,
         "head": json::head(&record.head),
+        "evidence": Chunk::digest(&proved_batch.chunks).to_string(),
         "configuration": record.change.as_ref().map(describe_configuration_change),
         "transactions": graph.nodes.len(),
         "rejected": graph.nodes.iter().filter(|node| node.rejection_name.is_some()).count(),

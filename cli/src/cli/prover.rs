@@ -26,7 +26,7 @@ use tls::Role;
 use super::role::{self, RoleArgs};
 use archive::{ArchiveAccessConfig, LazyArchive};
 use metrics::ProverMetrics;
-use peer::PeerProver;
+pub(super) use peer::PeerProver;
 use report::ProverStatusReporter;
 pub(super) use report::REPORT_AGE_MAX;
 use settings::{ProverConfig, ProverConfigSettings};
@@ -103,7 +103,7 @@ impl ProverArgs {
         };
         let checkpoints = {
             let prover = Arc::clone(&prover);
-            Arc::new(move |before| prover.checkpoint_before(before))
+            Arc::new(move |before, is_signed| prover.checkpoint_before(before, is_signed))
         };
         let ledger = nodes.client().ledger(ClusterId::of_name(&config.cluster_name)).connect()?;
         let process = ProcessHealth::new(tls.clone());
@@ -118,6 +118,8 @@ impl ProverArgs {
         let reporter = ProverStatusReporter {
             cluster_name: config.cluster_name.clone(),
             prover_public_key: key.party(),
+            previous_key: config.previous_key,
+            http_address: http_server.address(),
             nodes: dependencies.named_node_clients,
             ledger_client: ledger,
             tls,

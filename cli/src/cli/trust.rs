@@ -187,8 +187,11 @@ async fn update(
     as_json: bool,
 ) -> anyhow::Result<()> {
     let mut file = TrustFile::open(path)?;
-    let client =
-        endpoints.client_builder()?.ledger(file.trust().cluster()).connect()?.with_archive(archive.open().await?);
+    let client = endpoints
+        .client_builder()?
+        .ledger(file.trust().cluster())
+        .connect()?
+        .with_archive(archive.open().await?.map(|source| source.log_archive()));
     let previous_fingerprint = file.trust().fingerprint();
     let update = with_waiting_notice(file.update(&client, acceptance)).await?;
     update.warnings.iter().for_each(|warning| eprintln!("warning: {}", visible_text(warning)));

@@ -10,7 +10,6 @@ mod settlement;
 mod supply;
 mod trust;
 
-use std::io::Read;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -45,13 +44,10 @@ fn parse_file<T>(file: &Path, content_kind: &str, reader: fn(&[u8]) -> Result<T,
         .with_context(|| format!("{} does not contain a valid {content_kind}", file.display()))
 }
 
-/// Reads a file, or standard input for `-`.
+/// Reads a file, or standard input for `-`. Other parties supply these files, so their size is limited.
 fn read_file_or_stdin(file: &Path) -> anyhow::Result<Vec<u8>> {
-    let mut content = Vec::new();
     if file == Path::new("-") {
-        std::io::stdin().read_to_end(&mut content).context("standard input")?;
-    } else {
-        content = std::fs::read(file).with_context(|| file.display().to_string())?;
+        return seams::files::read_limited_from(std::io::stdin()).context("standard input");
     }
-    Ok(content)
+    seams::files::read_limited(file).with_context(|| file.display().to_string())
 }

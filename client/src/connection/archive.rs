@@ -7,12 +7,16 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
+use std::path::Path;
 
+use borsh::{BorshDeserialize, BorshSerialize};
 use futures::future::BoxFuture;
 use ledger::batch::BatchRecord;
 use ledger::coverage::{BatchSet, ProofCoverage};
+use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::merkle::assembly::{ProofPlan, Subtree, SubtreeHashes};
-use ledger::{Hash, Sequence};
+use ledger::signature::{Signature, SignatureClaim, SigningKey, message};
+use ledger::{Hash, Party, Sequence};
 use proto::{Problem, ProblemKind};
 
 use crate::connection::client::{Client, ConsistencyProof, Numbered};
@@ -31,6 +35,49 @@ pub trait LogArchive: Debug + Send + Sync {
     fn read_attestations(&self, first: u64, last: u64) -> ArchiveReadFuture<'_, Vec<Numbered>>;
     /// Returns the root hash of each requested Merkle subtree that the archive can compute.
     fn read_subtree_hashes(&self, requested: BTreeSet<Subtree>) -> ArchiveReadFuture<'_, SubtreeHashes>;
+    /// Writes a stored checkpoint to `file`. Fails unless its prover has signed exactly that content.
+    fn download_checkpoint<'a>(&'a self, checkpoint: StoredCheckpoint, file: &'a Path) -> ArchiveReadFuture<'a, ()>;
+}
+
+/// Identifies a prover's checkpoint in an archive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StoredCheckpoint {
+    /// The last batch that the checkpoint contains.
+    pub batch: u64,
+    /// When the checkpoint was stored, in milliseconds of Unix time.
+    pub stored_at_ms: u64,
+    /// The prover that saved and signed the checkpoint.
+    pub prover: Party,
+}
+
+/// A prover's signature of a checkpoint. It follows the checkpoint's content in a download.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct CheckpointSignature {
+    /// The last batch that the checkpoint contains.
+    pub batch: u64,
+    signature: Signature,
+}
+
+impl CheckpointSignature {
+    /// The length of the encoding.
+    pub const BYTES: usize = 72;
+
+    /// Signs the checkpoint of `batch`, whose content has the BLAKE3 hash `content_hash`.
+    #[must_use]
+    pub fn new(key: &SigningKey, batch: u64, content_hash: &[u8; 32]) -> Self {
+        Self { batch, signature: key.sign(&Self::message(batch, content_hash)) }
+    }
+
+    /// Whether `prover` has signed the checkpoint whose content has the BLAKE3 hash `content_hash`.
+    #[must_use]
+    pub fn is_valid(&self, prover: Party, content_hash: &[u8; 32]) -> bool {
+        SignatureClaim { signer: prover, message: Self::message(self.batch, content_hash), signature: self.signature }
+            .holds()
+    }
+
+    fn message(batch: u64, content_hash: &[u8; 32]) -> [u8; 48] {
+        message(b"seriatim sign cp", &tagged_hash(b"seriatim chkpnt.", &[&canonical_bytes(&batch), content_hash]))
+    }
 }
 
 /// A summary of an archive.
@@ -44,6 +91,8 @@ pub struct ArchiveContents {
     pub incarnation: Vec<u8>,
     /// The occasions on which the ledger was restored from a backup during the archived history, oldest first.
     pub restores: Vec<ArchivedRestore>,
+    /// The provers' checkpoints, oldest first.
+    pub checkpoints: Vec<StoredCheckpoint>,
 }
 
 /// The archive's record of one restore of the ledger from a backup.
@@ -65,6 +114,11 @@ impl ArchivedRestore {
 }
 
 impl ArchiveContents {
+    /// Returns the checkpoints from which the archived batches lead to batch `last`, newest first.
+    pub fn checkpoints_leading_to(&self, last: u64) -> impl Iterator<Item = StoredCheckpoint> {
+        self.checkpoints.iter().rev().copied().filter(move |it| self.batches.first_missing(it.batch + 1) > last)
+    }
+
     /// Restricts the summary to the batches in `cluster`'s history. An archive written by an earlier incarnation
     /// applies only up to the restore point.
     #[must_use]
@@ -74,6 +128,7 @@ impl ArchiveContents {
         }
         let restored_batch = cluster.incarnation_first_batch.saturating_sub(1);
         self.restores.retain(|restore| restore.last_surviving_batch <= restored_batch);
+        self.checkpoints.retain(|checkpoint| checkpoint.batch <= restored_batch);
         self.restores.push(ArchivedRestore {
             last_surviving_batch: restored_batch,
             last_batch_before_restore: self.batches.last().unwrap_or(0),

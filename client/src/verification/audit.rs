@@ -29,7 +29,7 @@ use crate::connection::client::{Client, ConsistencyProof};
 use crate::verification::heads::TrustedNodes;
 use crate::verification::trust::Trust;
 
-pub use archived::{ArchiveAudit, AuditProgress};
+pub use archived::{ArchiveAudit, AuditEnd, AuditProgress};
 use attestations::{AttestationResults, ReplayedHistory};
 use evidence::EvidenceReader;
 pub use unproved::{ProverRemoval, UnprovedVerdict};
@@ -309,6 +309,40 @@ pub fn compare(attestation: &Attestation, replayed: &BTreeMap<u64, Replayed>) ->
     Err("it begins or ends at a different frontier".to_owned())
 }
 
+/// Checks that enough trusted nodes signed a head, and that its log contains the frontier `end`. `proof` is awaited
+/// only if a consistency proof is needed.
+async fn head_covers_frontier(
+    options: &AuditOptions,
+    signed: &SignedHead,
+    end: &Frontier,
+    proof: impl Future<Output = Result<ConsistencyProof, Problem>>,
+    problems: &mut Vec<String>,
+) -> Result<bool, Problem> {
+    // Refuse a head that is older than the last replayed batch. It proves nothing about later batches, even if its
+    // content matches.
+    if signed.head.batch < end.batch || !options.nodes.signed(signed) {
+        problems.push(format!("no head of batch {} or later is signed by enough trusted nodes", end.batch));
+        return Ok(false);
+    }
+    if signed.head.batch == end.batch {
+        let agrees = end.agrees_with(&signed.head);
+        if !agrees {
+            problems.push(format!("the signed head of batch {} does not match its evidence", end.batch));
+        }
+        return Ok(agrees);
+    }
+    if end.next.get() == 0 || signed.head.size == end.next {
+        return Ok(end.next.get() == 0 || signed.head.log_root == end.log_root);
+    }
+    let (old, new) = (end.next.get(), signed.head.size.get());
+    let result = verify_consistency(old, &end.log_root, new, &signed.head.log_root, &proof.await?.hashes);
+    if let Err(fault) = &result {
+        problems
+            .push(format!("the signed head of batch {} does not continue the evidence: {fault}", signed.head.batch));
+    }
+    Ok(result.is_ok())
+}
+
 fn invalid_range_error(batches: std::ops::RangeInclusive<u64>, first_replayed: u64, newest: u64) -> Problem {
     let (first, last) = batches.into_inner();
     let remedy = if first_replayed > newest {
@@ -544,35 +578,12 @@ impl Client {
         } else {
             self.poll_signed_head(options, end.batch).await?
         };
-        // Refuse a head that is older than the last replayed batch. It proves nothing about later batches, even if its
-        // content matches.
-        if signed.head.batch < end.batch || !options.nodes.signed(&signed) {
-            problems.push(format!("no head of batch {} or later is signed by enough trusted nodes", end.batch));
-            return Ok(None);
-        }
-        if signed.head.batch == end.batch {
-            let agrees = end.agrees_with(&signed.head);
-            if !agrees {
-                problems.push(format!("the signed head of batch {} does not match its evidence", end.batch));
-            }
-            return Ok(agrees.then_some(signed));
-        }
-        if end.next.get() == 0 || signed.head.size == end.next {
-            return Ok((end.next.get() == 0 || signed.head.log_root == end.log_root).then_some(signed));
-        }
-        let (old, new) = (end.next.get(), signed.head.size.get());
-        let verify = |proof: &ConsistencyProof| {
-            verify_consistency(old, &end.log_root, new, &signed.head.log_root, &proof.hashes)
+        let (old, new) = (end.next, signed.head.size);
+        let is_valid = |proof: &ConsistencyProof| {
+            verify_consistency(old.get(), &end.log_root, new.get(), &signed.head.log_root, &proof.hashes).is_ok()
         };
-        let proof = self.try_each_node(|| self.consistency(end.next, signed.head.size), |proof| verify(proof).is_ok());
-        let consistency_result = verify(&proof.await?);
-        if let Err(fault) = &consistency_result {
-            problems.push(format!(
-                "the signed head of batch {} does not continue the evidence: {fault}",
-                signed.head.batch
-            ));
-        }
-        Ok(consistency_result.is_ok().then_some(signed))
+        let proof = self.try_each_node(|| self.consistency(old, new), is_valid);
+        Ok(head_covers_frontier(options, &signed, end, proof, problems).await?.then_some(signed))
     }
 
     /// Polls the nodes for a head at or after `batch` that enough trusted nodes have signed. Returns the last response

@@ -115,6 +115,12 @@ injected_bugs! {
     /// The backup process reports all batches up to its newest batch as archived, although earlier batches are missing
     /// from the archive.
     ArchiveGapConfirmed;
+    /// The backup process archives the first copy of a batch that it receives, without verifying it.
+    UnverifiedCopyArchived;
+    /// Any repository can confirm batches, and so lets the nodes prune what the archive lacks.
+    SecondRepositoryConfirms;
+    /// The backup process finds lost and corrupt objects, but does not repair them.
+    DamagedArchiveNotRepaired;
     /// A prover deletes a checkpoint that it will need for a restart if an in-flight attestation commits.
     NeededCheckpointDeleted;
     /// A prover attests a batch without first saving a checkpoint, so the ledger may prune batches that the prover

@@ -183,9 +183,18 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 /// # Errors
 /// If the file cannot be read, or is larger than 32 MiB.
 pub fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
+    read_limited_from(fs::File::open(path)?)
+}
+
+/// Reads a user-supplied stream like [`read_limited`].
+///
+/// # Errors
+/// If the stream cannot be read, or is longer than 32 MiB.
+#[doc(hidden)]
+pub fn read_limited_from(source: impl io::Read) -> io::Result<Vec<u8>> {
     /// The file size limit, which fits an address book of 300,000 parties.
     const FILE_BYTES_MAX: u64 = 32 << 20;
-    let (mut file, mut bytes) = (fs::File::open(path)?.take(FILE_BYTES_MAX + 1), Vec::new());
+    let (mut file, mut bytes) = (source.take(FILE_BYTES_MAX + 1), Vec::new());
     file.read_to_end(&mut bytes)?;
     if file.limit() == 0 {
         return Err(io::Error::new(

@@ -4,6 +4,8 @@
 //! 1. A batch becomes proved once the currently required number of provers have proved it, and then stays proved.
 //! 2. Every batch up to the attested batch is proved or acknowledged.
 //! 3. While pruning waits for the archive, no batch or attestation is pruned before the archive has confirmed it.
+//! 4. From protocol 13 on, only one repository can confirm batches: the first to do so, or the one that has replaced
+//!    it.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -25,6 +27,8 @@ pub(super) const PROVED_BATCH_RANGES_PER_PROVER_MAX: usize = 256;
 /// The prefix of a log entry that holds an [`ArchiveConfirmation`]: the protocol version, a zero log time, and a unique
 /// tag.
 const ARCHIVE_CONFIRMATION_PREFIX: [u8; 10] = [Protocol::COVERAGE.number(), 0, 0, 0, 0, 0, 0, 0, 0, 6];
+/// The prefix of a log entry that holds an [`ArchiveConfirmation`] and an [`ArchiveClaim`].
+const CLAIMED_CONFIRMATION_PREFIX: [u8; 10] = [Protocol::ARCHIVE_ID.number(), 0, 0, 0, 0, 0, 0, 0, 0, 7];
 
 /// The stored record of which batches have been proved and archived.
 #[derive(Debug, Clone, Default, BorshSerialize, BorshDeserialize)]
@@ -60,17 +64,34 @@ pub struct ArchiveConfirmation {
     pub last_attestation_number: u64,
 }
 
+/// Identifies the repository that sent an [`ArchiveConfirmation`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ArchiveClaim {
+    /// The repository's id.
+    pub archive_id: u64,
+    /// The id of the archive that this repository replaces. The claim fails if the ledger has another archive by then.
+    pub replaced_archive_id: Option<u64>,
+}
+
 impl ArchiveConfirmation {
-    /// Encodes the confirmation as a log entry.
-    pub fn encode(&self) -> Bytes {
-        let mut bytes = ARCHIVE_CONFIRMATION_PREFIX.to_vec();
+    /// Encodes the confirmation as a log entry. A claim needs protocol 13.
+    pub fn encode(&self, claim: Option<ArchiveClaim>) -> Bytes {
+        let mut bytes = claim.map_or(ARCHIVE_CONFIRMATION_PREFIX, |_| CLAIMED_CONFIRMATION_PREFIX).to_vec();
         append_canonical_bytes(&mut bytes, self);
+        claim.iter().for_each(|claim| append_canonical_bytes(&mut bytes, claim));
         bytes.into()
     }
 
-    /// Decodes a log entry as an archive confirmation. Returns `None` if the entry is of another kind.
-    pub(super) fn decode(entry: &[u8]) -> Option<std::io::Result<Self>> {
-        entry.strip_prefix(&ARCHIVE_CONFIRMATION_PREFIX).map(Self::try_from_slice)
+    /// Decodes a log entry as an archive confirmation. Returns `None` if the entry is of another kind, or needs a newer
+    /// protocol than `supported`.
+    pub(super) fn decode(entry: &[u8], supported: Protocol) -> Option<std::io::Result<(Self, Option<ArchiveClaim>)>> {
+        if let Some(rest) =
+            entry.strip_prefix(&CLAIMED_CONFIRMATION_PREFIX).filter(|_| supported >= Protocol::ARCHIVE_ID)
+        {
+            return Some(borsh::from_slice(rest).map(|(confirmation, claim)| (confirmation, Some(claim))));
+        }
+        let rest = entry.strip_prefix(&ARCHIVE_CONFIRMATION_PREFIX).filter(|_| supported >= Protocol::COVERAGE)?;
+        Some(Self::try_from_slice(rest).map(|confirmation| (confirmation, None)))
     }
 }
 
@@ -159,9 +180,19 @@ impl CoreMetadata {
         Some((self.pruning_limit_from_archive()? + 1).max(self.evidence_pruning_boundary().batch))
     }
 
-    fn would_advance_archive(&self, confirmation: &ArchiveConfirmation) -> bool {
+    fn would_advance_archive(&self, confirmation: &ArchiveConfirmation, claim: Option<ArchiveClaim>) -> bool {
         let ArchiveConfirmation { first_batch, last_batch, last_attestation_number: last_attestation } = *confirmation;
-        self.first_retained_unarchived_batch().is_some_and(|next| (first_batch..=last_batch).contains(&next))
+        let is_accepted = match claim {
+            Some(_) if self.configuration.protocol < Protocol::ARCHIVE_ID => false,
+            _ if self.archive_id.is_none() || is_injected(InjectedBug::SecondRepositoryConfirms) => true,
+            Some(claim) => [Some(claim.archive_id), claim.replaced_archive_id].contains(&self.archive_id),
+            None => false,
+        };
+        // A new archive is recorded even if it has no new batch, so that it can take over on an idle ledger.
+        let is_new_archive = claim.is_some_and(|claim| Some(claim.archive_id) != self.archive_id);
+        let continues_archive = |next: u64| first_batch <= next && next - u64::from(is_new_archive) <= last_batch;
+        is_accepted
+            && self.first_retained_unarchived_batch().is_some_and(continues_archive)
             && last_batch <= self.commitments.head().batch
             && last_attestation <= self.attestation_state.attestation_count
     }
@@ -189,6 +220,7 @@ impl LedgerState {
             incarnation: core.disk_registry.as_ref().map(|it| it.incarnation.as_bytes().to_vec()).unwrap_or_default(),
             incarnation_first_batch: core.disk_registry.as_ref().map_or(0, |registry| registry.first_batch),
             last_archived_batch: core.pruning_limit_from_archive(),
+            archive_id: core.archive_id,
         }
     }
 
@@ -205,24 +237,25 @@ impl LedgerState {
         core.first_retained_unarchived_batch().filter(|batch| *batch <= core.commitments.head().batch)
     }
 
-    /// Returns whether `confirmation` would advance the last archived batch. It does so only if pruning waits for the
-    /// archive, and the confirmed range includes the oldest retained batch that is not yet archived.
+    /// Returns whether `confirmation` would have an effect. It has one only if pruning waits for the archive, the
+    /// repository is or becomes that archive, and the confirmed range leaves no retained batch out.
     #[must_use]
-    pub fn would_advance_archive(&self, confirmation: &ArchiveConfirmation) -> bool {
-        self.read_lock_memory_state().core_metadata.would_advance_archive(confirmation)
+    pub fn would_advance_archive(&self, confirmation: &ArchiveConfirmation, claim: Option<ArchiveClaim>) -> bool {
+        self.read_lock_memory_state().core_metadata.would_advance_archive(confirmation, claim)
     }
 
     pub(super) fn apply_archive_confirmation(
         &self,
-        confirmation: &ArchiveConfirmation,
+        (confirmation, claim): &(ArchiveConfirmation, Option<ArchiveClaim>),
         position: &Bytes,
     ) -> AppliedEntry {
         let mut memory = self.write_lock_memory_state();
         memory.advance_raft_position(position);
         let core = &mut memory.core_metadata;
-        if core.would_advance_archive(confirmation)
+        if core.would_advance_archive(confirmation, *claim)
             && let Some(coverage) = &mut core.coverage
         {
+            core.archive_id = claim.map(|claim| claim.archive_id).or(core.archive_id);
             coverage.last_archived_batch = confirmation.last_batch;
             coverage.last_prunable_attestation_number =
                 coverage.last_prunable_attestation_number.max(confirmation.last_attestation_number);

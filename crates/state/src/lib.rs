@@ -80,7 +80,7 @@ pub use attestations::{
     ProverProgress,
 };
 pub use balances::BalanceScan;
-pub use coverage::ArchiveConfirmation;
+pub use coverage::{ArchiveClaim, ArchiveConfirmation};
 use coverage::{CoverageRow, CoverageSettings};
 use evidence::EvidenceRetention;
 pub use evidence::ProofGap;
@@ -420,6 +420,9 @@ struct CoreMetadata {
     /// Which batches are proved and archived, from protocol 12 on. Stored in a separate row.
     #[borsh(skip)]
     coverage: Option<CoverageRow>,
+    /// The id of the repository that is the archive, from protocol 13 on. Stored in a separate row.
+    #[borsh(skip)]
+    archive_id: Option<u64>,
     /// The settings that determine whether batches must be archived before pruning, and which unproved batches the
     /// operator has acknowledged. Stored in a separate row from protocol version 12.
     #[borsh(skip)]
@@ -447,6 +450,7 @@ impl CoreMetadata {
             policy_summary: None,
             restore_hold: None,
             coverage: None,
+            archive_id: None,
             coverage_settings: CoverageSettings::default(),
         }
     }
@@ -673,9 +677,7 @@ impl LedgerState {
         {
             return self.update_restore_hold(&update.map_err(unreadable_entry_fault)?, &position);
         }
-        if let Some(update) =
-            ArchiveConfirmation::decode(bytes).filter(|_| self.newest_supported_protocol >= Protocol::COVERAGE)
-        {
+        if let Some(update) = ArchiveConfirmation::decode(bytes, self.newest_supported_protocol) {
             return Ok(self.apply_archive_confirmation(&update.map_err(unreadable_entry_fault)?, &position));
         }
         let entry = LogEntry::decode(bytes, self.newest_supported_protocol).map_err(unreadable_entry_fault)?;

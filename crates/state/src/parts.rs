@@ -86,7 +86,10 @@ impl StatePart {
                 | tables::DISK_REGISTRY_KEY
                 | tables::LAST_RESTORE_KEY
                 | restore_hold::RESTORE_HOLD_KEY => Self::ClusterMetadata,
-                ATTESTATION_STATE_ROW_KEY | tables::EVIDENCE_RETENTION_KEY | tables::COVERAGE_KEY => Self::Proofs,
+                ATTESTATION_STATE_ROW_KEY
+                | tables::EVIDENCE_RETENTION_KEY
+                | tables::COVERAGE_KEY
+                | tables::ARCHIVE_ID_KEY => Self::Proofs,
                 _ if proposals::is_proposal_index_key(key) => Self::Proposals,
                 _ if first_use::is_first_use_index_key(key) => Self::AssetFirstUseIndex,
                 _ => Self::Ledger,

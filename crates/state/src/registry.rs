@@ -216,6 +216,7 @@ impl LedgerState {
             // Reset the archive's progress, because a restored ledger uses a new, empty backup repository.
             coverage.last_archived_batch = 0;
         }
+        memory.core_metadata.archive_id = None;
         if memory.core_metadata.configuration.protocol >= Protocol::REGISTRY
             && !is_injected(InjectedBug::IncarnationReused)
         {

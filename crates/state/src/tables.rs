@@ -48,6 +48,8 @@ pub(super) const EVIDENCE_RETENTION_KEY: &[u8] = b"evidence";
 const PRUNE_UNATTESTED_SETTING_KEY: &[u8] = b"prune-unattested";
 /// The `Meta` key of the row that records which batches have been proved and archived.
 pub(super) const COVERAGE_KEY: &[u8] = b"coverage";
+/// The `Meta` key of the id of the repository that is the archive.
+pub(super) const ARCHIVE_ID_KEY: &[u8] = b"archive";
 /// The key in the `Meta` table of two settings: which unproved batches the operator has acknowledged, and whether
 /// batches must be archived before they are pruned.
 const COVERAGE_SETTINGS_KEY: &[u8] = b"coverage-settings";
@@ -93,6 +95,10 @@ pub(super) fn read_core_metadata_with(
         core.coverage = Some(coverage.ok_or(StateFault::UnreadableRow("meta/coverage"))?);
         let settings = meta(COVERAGE_SETTINGS_KEY)?.and_then(|row| borsh::from_slice(&row).ok());
         core.coverage_settings = settings.ok_or(StateFault::UnreadableRow("meta/coverage-settings"))?;
+    }
+    if (Protocol::ARCHIVE_ID..=Protocol::NEWEST).contains(&core.configuration.protocol) {
+        let id = meta(ARCHIVE_ID_KEY)?.and_then(|row| borsh::from_slice(&row).ok());
+        core.archive_id = id.ok_or(StateFault::UnreadableRow("meta/archive"))?;
     }
     let hold = meta(restore_hold::RESTORE_HOLD_KEY)?.map(|row| borsh::from_slice(&row).map(Arc::new));
     core.restore_hold = hold.transpose().map_err(|_reason| StateFault::UnreadableRow("meta/restore-hold"))?;
@@ -237,6 +243,9 @@ pub(super) fn emit_overlay_rows(overlay: &Overlay, core: &CoreMetadata, changes:
             Table::Meta,
             COVERAGE_SETTINGS_KEY,
         );
+    }
+    if core.configuration.protocol >= Protocol::ARCHIVE_ID {
+        encode(&|row| append_canonical_bytes(row, &core.archive_id), changes, Table::Meta, ARCHIVE_ID_KEY);
     }
     overlay.policies.write_to(changes);
     if let Some(summary) = &core.policy_summary {

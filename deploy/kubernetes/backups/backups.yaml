@@ -1,4 +1,32 @@
 # Generated from the Helm chart by deploy/kubernetes/generate.py.
+# The backup process downloads the provers' checkpoints.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: seriatim-checkpoints
+  labels:
+    app.kubernetes.io/name: seriatim
+spec:
+  podSelector: {matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [prover]}]}
+  policyTypes: [Ingress]
+  ingress:
+    - from: [{podSelector: {matchLabels: {app.kubernetes.io/component: backups}}}]
+      ports: [{port: 7480, protocol: TCP}]
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: seriatim-checkpoint-downloads
+  labels:
+    app.kubernetes.io/name: seriatim
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/component: backups}
+  policyTypes: [Egress]
+  egress:
+    - to: [{podSelector: {matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [prover]}]}}]
+      ports: [{port: 7480, protocol: TCP}]
+---
 # Only the repository's users reach object storage. A network policy cannot select a host name, so any address is allowed.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -81,6 +81,8 @@ prover:
   # A secret with another prover.key runs a second prover, on another machine as `nodes.antiAffinity` specifies. Each recovers
   # from the other, so their TLS certificate must include the names seriatim-prover and seriatim-prover-2.
   secondKeySecret: ""
+  # A secret with backup.key, and read-only storage variables in archive.env. If empty, provers use the backups' credentials.
+  archiveSecret: ""
   persistence:
     size: 10Gi
     storageClass: ""

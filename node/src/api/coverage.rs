@@ -9,7 +9,7 @@ use ledger::protocol::Protocol;
 use ledger::setting::{ACKNOWLEDGED_GAPS_MAX, Setting};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind, wire};
-use state::ArchiveConfirmation;
+use state::{ArchiveClaim, ArchiveConfirmation};
 use tokio::time::Instant;
 
 use super::admin::CLUSTER_CHANGE_TIMEOUT;
@@ -124,7 +124,7 @@ impl Api {
     }
 
     /// Records the range of batches that the archive has stored. A log entry is written only if pruning is waiting for
-    /// those batches to be archived.
+    /// that repository to store those batches.
     ///
     /// # Errors
     /// Fails if the archive belongs to another cluster, or no leader confirms the log entry.
@@ -138,11 +138,15 @@ impl Api {
             self.replica()?,
             ArchiveConfirmation { first_batch, last_batch, last_attestation_number: last_attestation },
         );
-        if !replica.state().would_advance_archive(&confirmation) {
+        let claim = request
+            .archive_id
+            .filter(|_| replica.state().protocol() >= Protocol::ARCHIVE_ID)
+            .map(|archive_id| ArchiveClaim { archive_id, replaced_archive_id: request.replaced_archive_id });
+        if !replica.state().would_advance_archive(&confirmation, claim) {
             return Ok(());
         }
         replica
-            .confirm_archive(confirmation, Instant::now() + CLUSTER_CHANGE_TIMEOUT)
+            .confirm_archive(confirmation, claim, Instant::now() + CLUSTER_CHANGE_TIMEOUT)
             .await
             .map_err(|it| faults::from_configure_fault(&it))
     }

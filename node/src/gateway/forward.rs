@@ -19,7 +19,7 @@ use seams::saturating;
 use seams::traces::{Parent, Span, SpanKind};
 use seams::{CallError, Method, Transport};
 use sequencer::{EntryId, Leader, MemberFault, Members, ProposeFault, Sequencer};
-use state::{ArchiveConfirmation, LedgerState, RestoreHoldUpdate};
+use state::{ArchiveClaim, ArchiveConfirmation, LedgerState, RestoreHoldUpdate};
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -48,6 +48,8 @@ pub enum ForwardRequest {
     UpdateRestoreHold(RestoreHoldUpdate),
     /// A confirmation of how much of the log the archive has stored.
     ConfirmArchive(ArchiveConfirmation),
+    /// A confirmation that identifies its repository, from protocol 13 on.
+    ClaimArchive(ArchiveConfirmation, ArchiveClaim),
 }
 
 /// The leader's response.
@@ -83,7 +85,7 @@ impl ForwardRequest {
     pub fn encode(&self) -> Bytes {
         let content_bytes = match self {
             Self::Bundle(certified) => certified.bundle.len(),
-            Self::Configure(_) | Self::UpdateRestoreHold(_) | Self::ConfirmArchive(_) => 0,
+            Self::Configure(_) | Self::UpdateRestoreHold(_) | Self::ConfirmArchive(_) | Self::ClaimArchive(..) => 0,
             Self::SubmitAttestation(attestation) => attestation.len(),
         };
         encode(self, content_bytes)
@@ -187,7 +189,8 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
         ForwardRequest::Configure(change) => encode_entry(LogPayload::Configure(change)),
         ForwardRequest::SubmitAttestation(attestation) => encode_entry(LogPayload::Attest(attestation)),
         ForwardRequest::UpdateRestoreHold(update) => update.encode(),
-        ForwardRequest::ConfirmArchive(confirmation) => confirmation.encode(),
+        ForwardRequest::ConfirmArchive(confirmation) => confirmation.encode(None),
+        ForwardRequest::ClaimArchive(confirmation, claim) => confirmation.encode(Some(claim)),
     };
     // The `commit` span lasts until the leader has applied the entry.
     let commit = Span::child("commit", SpanKind::Internal, &Parent::current());

@@ -56,7 +56,7 @@ async fn a_batch_that_the_solver_cannot_decide_raises_an_alarm_until_a_successor
         files.any(|file| file.unwrap().file_name().to_string_lossy().starts_with(&prefix))
     };
     assert!(has_file(format!("refuted-{batch}-")));
-    eventually(|| async { starved.checkpoint_before(batch).unwrap() }).await;
+    eventually(|| async { starved.checkpoint_before(batch, false).unwrap() }).await;
     starved.stop().await;
 
     let successor = prover::attester::AttesterOptions { previous_key: Some(old), ..options(8, directory.path()) };

@@ -8,7 +8,7 @@
 //! whose batches a restore has undone.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,8 +17,10 @@ use std::thread;
 use checker::archive::{Archive, OpenArchiveFn};
 use checker::checkpoint::{self, InMemoryCheckpoint};
 use checker::{Frontier, Replay, ReplayCheckpoint};
+use client::archive::CheckpointSignature;
 use ledger::batch::BatchRecord;
-use ledger::identifier::tagged_hash;
+use ledger::identifier::{canonical_bytes, tagged_hash};
+use ledger::signature::SigningKey;
 use ledger::{ClusterId, Hash};
 use seams::files::remove;
 use tokio::sync::Semaphore;
@@ -33,8 +35,8 @@ const INCARNATION_FILE: &str = "incarnation";
 const DISCARDED_DIRECTORY: &str = "discarded";
 /// Releases up to 0.3.0 stored their pattern cache in this file.
 const LEGACY_PATTERNS_FILE: &str = "patterns";
-/// The maximum number of checkpoints with archived history that can be streamed to other provers at once. Each stream
-/// uses a thread and an open archive.
+/// The maximum number of checkpoints that can be assembled for download at once. Each uses a thread, and may open an
+/// archive.
 const CONCURRENT_CHECKPOINT_EXPORTS_MAX: usize = 2;
 
 /// Settings for moving a replay's older history from memory to disk.
@@ -210,27 +212,38 @@ impl ProverDirectory {
         Ok(self.checkpoints()?.into_iter().map(|(batch, _)| batch).rfind(|batch| *batch <= at_most).unwrap_or(0))
     }
 
-    /// Opens the newest checkpoint before a batch. A checkpoint with an archive is assembled while it is read, in which
-    /// case the returned file is a pipe.
-    pub(crate) fn newest_checkpoint(&self, before: u64) -> io::Result<Option<File>> {
-        let Some((_, path)) = self.checkpoints()?.into_iter().rfind(|(batch, _)| *batch < before) else {
+    /// Opens the newest checkpoint before a batch. If `key` is given, its signature follows a complete checkpoint. A
+    /// checkpoint that is signed or has an archive is assembled while it is read, in which case the file is a pipe.
+    pub(crate) fn newest_checkpoint(&self, before: u64, key: Option<SigningKey>) -> io::Result<Option<File>> {
+        let Some((batch, path)) = self.checkpoints()?.into_iter().rfind(|(batch, _)| *batch < before) else {
             return Ok(None);
         };
         let archive_path = path.with_extension(ARCHIVE_EXTENSION);
-        let Some(archiving) = self.archive_options.filter(|_| archive_path.exists()) else {
+        let archiving = self.archive_options.filter(|_| archive_path.exists());
+        if archiving.is_none() && key.is_none() {
             return File::open(path).map(Some);
-        };
+        }
         let permit = Arc::clone(&self.checkpoint_export_permits)
             .try_acquire_owned()
             .map_err(|_taken| io::ErrorKind::ResourceBusy)?;
         let checkpoint = read_checkpoint(&path)?;
-        if !checkpoint.needs_archive() {
-            return File::open(path).map(Some);
-        }
-        let archive = self.open_archive(archiving, Some(&archive_path))?;
+        let archive = match archiving {
+            _ if !checkpoint.needs_archive() => None,
+            Some(archiving) => Some(self.open_archive(archiving, Some(&archive_path))?),
+            None => return Err(io::Error::other(format!("{} is missing", archive_path.display()))),
+        };
         let (reader, writer) = io::pipe()?;
         thread::Builder::new().name("replay-copy".to_owned()).spawn(move || {
-            if let Err(fault) = checkpoint.write_with_archive(&*archive, &writer) {
+            let mut output = HashingWriter(writer, blake3::Hasher::new());
+            let mut result = match &archive {
+                Some(archive) => checkpoint.write_with_archive(&**archive, &mut output),
+                None => output.write_all(&checkpoint.to_bytes()),
+            };
+            if let (Ok(()), Some(key)) = (&result, key) {
+                let signature = CheckpointSignature::new(&key, batch, output.1.finalize().as_bytes());
+                result = output.write_all(&canonical_bytes(&signature));
+            }
+            if let Err(fault) = result {
                 tracing::warn!(%fault, "a prover checkpoint was not sent completely");
             }
             drop((archive, permit));
@@ -308,6 +321,19 @@ impl ProverDirectory {
     }
 }
 
+struct HashingWriter(io::PipeWriter, blake3::Hasher);
+
+impl Write for HashingWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write_all(bytes)?;
+        self.1.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 fn read_checkpoint(path: &Path) -> io::Result<InMemoryCheckpoint> {
     Ok(InMemoryCheckpoint::from_bytes(&fs::read(path)?)?)
 }
@@ -381,8 +407,11 @@ mod tests {
         // An external checkpoint is imported only if it belongs to this ledger and the directory has none.
         let other_directory = tempfile::tempdir().unwrap();
         let exported = other_directory.path().join("taken");
-        io::copy(&mut files.newest_checkpoint(u64::MAX).unwrap().unwrap(), &mut File::create(&exported).unwrap())
-            .unwrap();
+        io::copy(
+            &mut files.newest_checkpoint(u64::MAX, None).unwrap().unwrap(),
+            &mut File::create(&exported).unwrap(),
+        )
+        .unwrap();
         assert!(!files.import_checkpoint(&exported).unwrap());
         assert!(
             ProverDirectory::new(other_directory.path().to_owned(), ClusterId::of_name("other"))

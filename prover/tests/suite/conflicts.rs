@@ -11,7 +11,7 @@ use ledger::{
     TransactionId, Unlock,
 };
 use prover::decomposition::Decomposition;
-use prover::export::{SmtFile, batch_file};
+use prover::export::{SmtFile, batch_files};
 use prover::{Prover, ProverSettings};
 
 use crate::exported::assert_other_solvers_agree;
@@ -260,7 +260,7 @@ fn a_double_spend_is_found_in_a_full_bundle_without_extra_patterns() {
 }
 
 fn export_smt_file(chunks: &[Chunk]) -> SmtFile {
-    batch_file(&chunk_refs(chunks), &|_, _| ()).unwrap()
+    batch_files(&chunk_refs(chunks), &|_, _| ()).unwrap().proof
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use checker::Chunk;
-use prover::export::{SmtFile, batch_file, pattern_files};
+use prover::export::{SmtFile, batch_files, pattern_files};
 
 use crate::sample_history::{SampleHistory, forgeries};
 
@@ -75,8 +75,31 @@ fn solving_an_exported_batch_gives_the_same_verdict_as_the_prover() {
             prover::group_by_batch(&(forgery.forge)(&history)).filter(|batch| seen.insert(Chunk::digest(batch.clone())))
         {
             let is_proved = crate::honest::with_prover(|prover| prover.solve_batch(&batch, false)).verdict.is_proved();
-            let result = batch_file(&batch, &|_, _| ()).map_or("sat", |file| solve_with_linked_z3(&file));
+            let result = batch_files(&batch, &|_, _| ()).map_or("sat", |files| solve_with_linked_z3(&files.proof));
             assert_eq!(result, if is_proved { "unsat" } else { "sat" }, "{}", forgery.name);
+        }
+    }
+}
+
+#[test]
+fn an_exported_batch_names_its_evidence_and_shows_that_its_facts_are_consistent() {
+    let chunks = SampleHistory::new().honest_chunks();
+    for batch in prover::group_by_batch(&chunks) {
+        let files = batch_files(&batch, &|_, _| ()).unwrap();
+        assert_eq!(files, batch_files(&batch, &|_, _| ()).unwrap());
+        let (facts, head) = (files.facts.unwrap(), batch.last().unwrap().head.unwrap());
+        let identity = format!("; Head: {}\n; Evidence digest: {}\n", head.hash(), Chunk::digest(batch.clone()));
+        assert!(files.proof.text.contains(&identity) && facts.text.contains(&identity), "{}", files.proof.text);
+        assert_eq!(solve_with_linked_z3(&facts), "unsat");
+        let without_goal = files.proof.text.rsplit_once("(assert ").unwrap().0.to_owned();
+        assert_eq!(solve_with_linked_z3(&SmtFile { text: without_goal, ..files.proof }), "sat");
+        // A fact that contradicts another is false for the same values.
+        if let Some(fact) = facts.text.lines().find_map(|line| line.strip_prefix("  (not (= ")) {
+            let text = facts
+                .text
+                .replace("(assert (or ", "(assert (or")
+                .replace("(assert (or", &format!("(assert (or (not (not (= {fact})"));
+            assert_eq!(solve_with_linked_z3(&SmtFile { text, ..facts }), "sat");
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use checker::{Attestation, Replay};
 use client::archive::LogArchive;
-use client::{ArchiveAudit, AuditProgress};
+use client::{ArchiveAudit, AuditEnd, AuditProgress};
 use client::{AuditFault, AuditOptions, AuditReport, TrustedNodes};
 use futures::future::{FutureExt, LocalBoxFuture};
 use ledger::Party;
@@ -47,6 +47,18 @@ impl ArchiveModel {
             last_archived_batch: 0,
             unchecked_attestations,
         }
+    }
+
+    /// A model of a ledger that was restored from `state`, and has a new archive. That archive must hold what is pruned
+    /// from now on. The final audit shows that it has also copied the earlier history.
+    pub(super) fn after_restore(&self, archive: &SimArchive, state: &LedgerState) -> Result<Self, String> {
+        let mut model = Self::new(archive);
+        for (number, attestation) in self.attestations.range(..=state.proof_progress().attestation_count) {
+            model.add_attestation(*number, &ledger::identifier::canonical_bytes(attestation))?;
+        }
+        model.unchecked_attestations.clear();
+        model.last_archived_batch = state.earliest_evidence_batch() - 1;
+        Ok(model)
     }
 
     /// Reads new attestations, and checks that no running replica counts a batch as attested without the required
@@ -96,8 +108,10 @@ impl ArchiveModel {
             world.count_checks(Property::CompleteHistory, 1);
             let found = reader.read_batches_from(batch).await.map_err(|problem| problem.message)?;
             let applied = cluster.observations().batch(batch);
-            if !found.first().is_some_and(|found| applied.is_none_or(|applied| *applied == *found)) {
-                return Err(format!("batch {batch} is pruned, but the archive does not have it"));
+            let found =
+                found.first().ok_or_else(|| format!("batch {batch} is pruned, but the archive does not have it"))?;
+            if applied.is_some_and(|applied| *applied != *found) {
+                return Err(format!("batch {batch} is pruned, but the archive's copy is corrupt"));
             }
             self.last_archived_batch = batch;
         }
@@ -144,7 +158,7 @@ impl ArchiveModel {
             last_batch: None,
         };
         let start = (Replay::genesis(cluster.identity().cluster, 0, world.next_u64()), AuditProgress::default());
-        let mut audit = ArchiveAudit::begin(&client, &**reader, None, &options, start).await?;
+        let mut audit = ArchiveAudit::begin(AuditEnd::Nodes(&client), &**reader, None, &options, start).await?;
         while audit.audit_next_segment(&mut |_| {}).await? {}
         Ok(audit.finish().await?)
     }

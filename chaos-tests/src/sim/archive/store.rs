@@ -1,15 +1,18 @@
-//! Object storage in memory, with delays and outages.
+//! Object storage in memory, with delays, outages and damaged objects.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{TryFutureExt, ready};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use ledger::coverage::BatchSet;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 use seams::sync::Mutex;
@@ -20,9 +23,6 @@ use crate::rng::SeededRng;
 const LATENCY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(25);
 /// The share of writes that fail under [`StoreCondition::LosingResponses`], in thousandths.
 const LOST_RESPONSES_PER_MILLE: u32 = 400;
-/// The first directory that the backup job lists when it backfills the archive from snapshots. The simulated store
-/// fails that request, because backfilling would start RocksDB and its thread inside the simulation.
-const SEARCHED_SNAPSHOTS_DIRECTORY: &str = "searched";
 
 /// The failure mode of the simulated object storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,16 +37,63 @@ pub enum StoreCondition {
     LosingResponses,
 }
 
+/// What has happened to a stored object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ObjectDamage {
+    /// The object is neither listed nor found.
+    Lost,
+    /// One bit of the object is flipped.
+    Corrupt,
+}
+
+/// Damage is applied when an object is read, so that the checks can still see what was written.
+#[derive(Debug, Default)]
+struct Damage {
+    current: BTreeMap<Path, ObjectDamage>,
+    ever_damaged: BTreeSet<Path>,
+}
+
 #[derive(Debug, Clone)]
 pub(super) struct SimStore {
     rng: SeededRng,
     objects: Arc<InMemory>,
     condition: Arc<Mutex<StoreCondition>>,
+    damage: Arc<Mutex<Damage>>,
 }
 
 impl SimStore {
-    pub(super) fn new(rng: SeededRng, objects: Arc<InMemory>) -> Self {
-        Self { rng, objects, condition: Arc::new(Mutex::new(StoreCondition::Healthy)) }
+    pub(super) fn new(rng: SeededRng) -> Self {
+        let condition = Arc::new(Mutex::new(StoreCondition::Healthy));
+        Self { rng, objects: Arc::default(), condition, damage: Arc::default() }
+    }
+
+    pub(super) fn undamaged_objects(&self) -> Arc<InMemory> {
+        Arc::clone(&self.objects)
+    }
+
+    pub(super) async fn damage_log(&self, batches: RangeInclusive<u64>, kind: ObjectDamage) -> BatchSet {
+        let objects: Vec<_> = self.objects.list(Some(&"log".into())).try_collect().await.expect("memory does not fail");
+        let (mut damage, mut affected) = (self.damage.lock(), BatchSet::default());
+        for ObjectMeta { location, .. } in objects {
+            let numbers = location.filename().into_iter().flat_map(|name| name.split('-')).flat_map(str::parse);
+            if let [first, last] = numbers.collect::<Vec<u64>>()[..]
+                && batches.contains(&first)
+                && batches.contains(&last)
+            {
+                affected.insert(first..=last);
+                damage.ever_damaged.insert(location.clone());
+                damage.current.insert(location, kind);
+            }
+        }
+        affected
+    }
+
+    pub(super) fn clear_damage(&self) {
+        self.damage.lock().current.clear();
+    }
+
+    fn damage_of(&self, location: &Path) -> Option<ObjectDamage> {
+        self.damage.lock().current.get(location).copied()
     }
 
     pub(super) fn set_condition(&self, condition: StoreCondition) {
@@ -79,6 +126,7 @@ impl ObjectStore for SimStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         let objects = self.clone().transmit().await?;
         if location.as_ref().starts_with("log/")
+            && !self.damage.lock().ever_damaged.contains(location)
             && let Ok(earlier) = objects.get_opts(location, GetOptions::default()).await
         {
             let has_grown = u64::try_from(payload.content_length()).is_ok_and(|bytes| bytes > earlier.meta.size);
@@ -88,6 +136,7 @@ impl ObjectStore for SimStore {
             );
         }
         let stored = objects.put_opts(location, payload, options).await;
+        self.damage.lock().current.remove(location);
         self.clone().transmit().await?;
         let is_lost =
             *self.condition.lock() == StoreCondition::LosingResponses && self.rng.chance(LOST_RESPONSES_PER_MILLE);
@@ -103,7 +152,20 @@ impl ObjectStore for SimStore {
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        self.clone().transmit().await?.get_opts(location, options).await
+        let found = self.clone().transmit().await?.get_opts(location, options).await?;
+        match self.damage_of(location) {
+            None => Ok(found),
+            Some(ObjectDamage::Lost) => Err(Error::NotFound { path: location.to_string(), source: "lost".into() }),
+            Some(ObjectDamage::Corrupt) => {
+                let GetResultPayload::Stream(pieces) = found.payload else { unreachable!("memory holds no files") };
+                let flip_bit = |piece: bytes::Bytes| {
+                    let mut bytes = piece.to_vec();
+                    bytes[piece.len() / 2] ^= 1;
+                    bytes.into()
+                };
+                Ok(GetResult { payload: GetResultPayload::Stream(pieces.map_ok(flip_bit).boxed()), ..found })
+            }
+        }
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
@@ -112,11 +174,10 @@ impl ObjectStore for SimStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (request, prefix) = (self.clone().transmit(), prefix.cloned());
-        if prefix == Some(Path::from(SEARCHED_SNAPSHOTS_DIRECTORY)) {
-            return stream::iter([Err(refusal_error())]).boxed();
-        }
-        stream::once(async move { request.await.map(|objects| objects.list(prefix.as_ref())) }).try_flatten().boxed()
+        let (store, prefix) = (self.clone(), prefix.cloned());
+        let request = store.clone().transmit().map_ok(move |objects| objects.list(prefix.as_ref()));
+        let is_listed = move |object: &ObjectMeta| ready(store.damage_of(&object.location) != Some(ObjectDamage::Lost));
+        stream::once(request).try_flatten().try_filter(is_listed).boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {

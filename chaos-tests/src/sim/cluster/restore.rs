@@ -8,8 +8,9 @@ use sequencer::NodeId;
 use state::LedgerState;
 use storage::LogEngine;
 
-use super::SimCluster;
+use super::{ClusterOptions, ProverKey, SimCluster};
 use crate::sim::disk::SimDisk;
+use crate::sim::network::SimNetwork;
 
 impl SimCluster {
     /// Copies a snapshot of a running node's state to a new disk. Returns the disk, its empty log and the copied state.
@@ -23,6 +24,17 @@ impl SimCluster {
         snapshot.copy_to(&mut *sink, usize::MAX).ok()?;
         state.finish_restore(sink).ok()?;
         Some((disk, log, state))
+    }
+
+    /// Creates the machines of a cluster that is restored from `state`. It has this cluster's governors, and one more
+    /// node id, which this cluster cannot have used.
+    pub(in crate::sim) fn successor(&self, network: &SimNetwork, state: &LedgerState, provers: Vec<ProverKey>) -> Self {
+        let observations = self.0.observations.truncated_after(state.head().batch);
+        observations.skip_to_restored_settings(state);
+        let options = ClusterOptions { provers, nodes: self.0.options.nodes + 1, ..self.0.options.clone() };
+        let mut cluster = Self::new(&self.0.world, network, &observations, options);
+        Arc::get_mut(&mut cluster.0).expect("the cluster is not shared yet").governors = self.0.governors.clone();
+        cluster
     }
 
     /// Returns the spare node that takes over the ledger after `restores` earlier restores, or `None` if no spare is

@@ -1,12 +1,12 @@
 //! The settings of a simulated prover, and the sources from which it recovers.
 
-use std::fs::{self, File};
-use std::io;
+use std::fs;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::{ArchiveReader, Repository};
+use backup::{ArchiveReader, Repository, RunningProver};
 use client::archive::LogArchive;
 use futures::future::{BoxFuture, FutureExt};
 use prover::attester::{AttesterOptions, CheckpointSource};
@@ -79,11 +79,39 @@ impl Provers {
     /// Returns the peers from which a prover can download checkpoints. As in a deployment, the list includes the prover
     /// itself.
     pub(super) fn peers_of(&self, machine: &ProverHost) -> Vec<Arc<dyn CheckpointSource>> {
-        let peer = |(index, host): (usize, &ProverHost)| -> Arc<dyn CheckpointSource> {
-            let (requester, name) = (machine.address.clone(), host.address.to_string());
-            Arc::new(SimPeer { provers: self.clone(), requester, index, name })
+        let peer = |host: &ProverHost| -> Arc<dyn CheckpointSource> {
+            let (requester, address, name) = (machine.address.clone(), host.address.clone(), host.address.to_string());
+            Arc::new(SimPeer { provers: self.clone(), requester, address, name })
         };
-        self.0.machines.iter().enumerate().map(peer).collect()
+        self.0.machines.iter().map(peer).collect()
+    }
+
+    /// Returns the provers that are running, as a node reports them.
+    pub(in crate::sim) fn running(&self) -> Vec<RunningProver> {
+        let report = |host: &ProverHost| {
+            let last_attested_batch = host.metrics()?.last_attested_batch;
+            Some(RunningProver { key: host.party(), address: host.address.to_string(), last_attested_batch })
+        };
+        self.0.machines.iter().filter_map(report).collect()
+    }
+
+    /// Downloads the newest checkpoint before a batch from the prover at `address`.
+    pub(in crate::sim) async fn download_checkpoint(
+        &self,
+        requester: &Address,
+        address: &Address,
+        before: u64,
+        is_signed: bool,
+    ) -> io::Result<Option<Vec<u8>>> {
+        let ProversInner { network, machines, .. } = &*self.0;
+        let host = machines.iter().find(|host| host.address == *address).ok_or(io::ErrorKind::HostUnreachable)?;
+        let is_reached = network.transmit(requester, address, None, &[]).await;
+        let running = host.process.lock();
+        let serving = running.as_ref().filter(|process| is_reached && !process.group.stands_still());
+        let attester = serving.and_then(|process| process.attester.as_ref()).ok_or(io::ErrorKind::TimedOut)?;
+        let Some(mut file) = attester.checkpoint_before(before, is_signed)? else { return Ok(None) };
+        let mut content = Vec::new();
+        file.read_to_end(&mut content).map(|_| Some(content))
     }
 }
 
@@ -91,7 +119,7 @@ impl Provers {
 struct SimPeer {
     provers: Provers,
     requester: Address,
-    index: usize,
+    address: Address,
     name: String,
 }
 
@@ -102,17 +130,9 @@ impl CheckpointSource for SimPeer {
 
     fn download<'a>(&'a self, before: u64, file: &'a Path) -> BoxFuture<'a, io::Result<()>> {
         async move {
-            let ProversInner { world, network, machines, .. } = &*self.provers.0;
-            let host = &machines[self.index];
-            let is_reached = network.transmit(&self.requester, &host.address, None, &[]).await;
-            let running = host.process.lock();
-            let serving = running.as_ref().filter(|process| is_reached && !process.group.stands_still());
-            let attester = serving.and_then(|process| process.attester.as_ref()).ok_or(io::ErrorKind::TimedOut)?;
-            io::copy(
-                &mut attester.checkpoint_before(before)?.ok_or(io::ErrorKind::NotFound)?,
-                &mut File::create(file)?,
-            )?;
-            world.tally("a prover downloads a checkpoint");
+            let content = self.provers.download_checkpoint(&self.requester, &self.address, before, false).await?;
+            fs::write(file, content.ok_or(io::ErrorKind::NotFound)?)?;
+            self.provers.0.world.tally("a prover downloads a checkpoint");
             Ok(())
         }
         .boxed()

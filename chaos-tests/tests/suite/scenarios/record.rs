@@ -1,11 +1,13 @@
 //! Tests that proof gaps (batches without the required proofs) are reported and then closed or acknowledged, and that
-//! pruning waits for the archive.
+//! pruning waits for a valid copy in the archive, and that damage to the archive is repaired or survived.
 
 use std::sync::Arc;
 
-use chaos_tests::sim::archive::{ArchiveModel, SimArchive, StoreCondition};
+use backup::ArchiveReader;
+use chaos_tests::sim::archive::{ArchiveModel, CopyCorruption, ObjectDamage, RunMode, SimArchive, StoreCondition};
 use chaos_tests::sim::cluster::{ProverBehaviour, ProverKey};
 use chaos_tests::sim::provers::Provers;
+use client::archive::LogArchive;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
 use ledger::protocol::Protocol;
 use ledger::setting::Setting;
@@ -23,6 +25,10 @@ scenarios! {
     a_proof_gap_with_lost_batches_blocks_pruning_until_it_is_acknowledged;
     pruning_waits_until_a_late_archive_has_backfilled,
         UnarchivedBatchesPruned => "the archive does not have it", ArchiveGapConfirmed => "the archive does not have it";
+    a_corrupt_copy_is_fetched_again_from_another_node, UnverifiedCopyArchived => "is corrupt";
+    a_second_repository_never_lets_the_nodes_prune, SecondRepositoryConfirms => "the archive does not have it";
+    damaged_objects_are_repaired_from_the_nodes, DamagedArchiveNotRepaired => "is not repaired";
+    provers_recover_from_their_own_checkpoints_after_old_objects_are_lost;
     the_model_detects_pruning_that_ignores_the_archive;
     the_model_detects_a_false_archive_confirmation;
     a_replacement_prover_recovers_from_its_peer_during_an_archive_outage;
@@ -51,7 +57,8 @@ async fn run_script(
     let keys = [7, 8].map(|it| ProverKey { key: SigningKey::from_seed([it; 32]), behaviour: ProverBehaviour::Honest });
     let scenario = Scenario::begin(seed, |options| (options.provers, options.protocol) = (keys.into(), protocol)).await;
     let (world, network, cluster) = (&scenario.fixture.simulation, &scenario.fixture.network, &scenario.cluster);
-    let (provers, archive) = (Provers::new(world, network, cluster), SimArchive::new(world, network, cluster).await);
+    let provers = Provers::new(world, network, cluster);
+    let archive = SimArchive::new(world, network, cluster, &provers).await;
     let mut ledger = ArchivedLedger { scenario, provers, model: ArchiveModel::new(&archive), archive: archive.clone() };
     let verdict = archive.run_backup_during(Box::pin(steps(&mut ledger))).await;
     ledger.provers.stop_all();
@@ -106,7 +113,7 @@ impl ArchivedLedger {
             setup.replace_disk(checkpoint);
             (setup.has_peers, setup.archive) = (true, Some(self.archive.repository()));
         });
-        self.archive.set_storage_condition(StoreCondition::Refusing);
+        self.archive.primary.set_storage_condition(StoreCondition::Refusing);
         self.provers.start(NEW_PROVER).await;
         self.add_batches(1).await.map(|()| skipped)
     }
@@ -192,16 +199,16 @@ async fn a_pre_upgrade_proof_gap_is_closed_with_batches_from_the_nodes(seed: u64
 
 async fn a_pre_upgrade_proof_gap_is_closed_with_batches_from_the_archive(seed: u64) -> ScenarioResult {
     run_script(seed, Protocol::POLICIES, async |ledger| {
-        ledger.archive.set_running(true);
+        ledger.archive.primary.set_mode(RunMode::Continuous);
         let gap = ledger.create_proof_gap().await?;
-        ledger.archive.set_storage_condition(StoreCondition::Healthy);
+        ledger.archive.primary.set_storage_condition(StoreCondition::Healthy);
         ledger.add_batches(RETENTION_BATCHES + 5).await?;
         require(ledger.state().earliest_evidence_batch() > gap, "the hole is not pruned")?;
         expect_model_error(ledger.model.audit(1).await, &format!("lacks proofs of batch {gap}:"))?;
-        ledger.archive.set_storage_condition(StoreCondition::Refusing);
+        ledger.archive.primary.set_storage_condition(StoreCondition::Refusing);
         ledger.upgrade_and_check_gap(gap).await?;
         ledger.configure(Setting::PruneUnarchived(false).change()).await;
-        ledger.archive.set_storage_condition(StoreCondition::Healthy);
+        ledger.archive.primary.set_storage_condition(StoreCondition::Healthy);
         ledger.check_pruning_resumes().await?;
         ledger.model.check_retention().await?;
         ledger.model.audit(1).await
@@ -230,7 +237,7 @@ async fn a_proof_gap_with_lost_batches_blocks_pruning_until_it_is_acknowledged(s
 async fn pruning_waits_until_a_late_archive_has_backfilled(seed: u64) -> ScenarioResult {
     run_script(seed, Protocol::NEWEST, async |ledger| {
         ledger.make_pruning_wait_for_archive().await?;
-        ledger.archive.set_running(true);
+        ledger.archive.primary.set_mode(RunMode::Continuous);
         // Check the invariants frequently. The backup process archives the batches after its first snapshot before it
         // backfills the earlier batches, and it could be killed at any time.
         for _ in 0..100 {
@@ -242,6 +249,95 @@ async fn pruning_waits_until_a_late_archive_has_backfilled(seed: u64) -> Scenari
         ledger.check_pruning_resumes().await?;
         ledger.model.check_retention().await?;
         ledger.model.audit(1).await
+    })
+    .await
+}
+
+async fn a_corrupt_copy_is_fetched_again_from_another_node(seed: u64) -> ScenarioResult {
+    run_script(seed, Protocol::NEWEST, async |ledger| {
+        ledger.make_pruning_wait_for_archive().await?;
+        // The backup process reads from node 1 first.
+        ledger.archive.corrupt_copies(Some((1, CopyCorruption::RandomBits)));
+        ledger.archive.primary.set_mode(RunMode::Continuous);
+        ledger.add_batches(2 * RETENTION_BATCHES).await?;
+        ledger.model.check_retention().await?;
+        ledger.check_pruning_resumes().await?;
+        ledger.model.check_retention().await?;
+        ledger.model.audit(1).await
+    })
+    .await
+}
+
+/// Before protocol 13, only the markers in the repositories tell which of them is the archive.
+async fn a_second_repository_never_lets_the_nodes_prune(seed: u64) -> ScenarioResult {
+    let protocol = if seed.is_multiple_of(2) { Protocol::NEWEST } else { Protocol::COVERAGE };
+    run_script(seed, protocol, async |ledger| {
+        ledger.make_pruning_wait_for_archive().await?;
+        let SimArchive { primary, secondary, .. } = ledger.archive.clone();
+        secondary.set_mode(RunMode::Once);
+        ledger.add_batches(RETENTION_BATCHES).await?;
+        ledger.model.check_retention().await?;
+        primary.set_mode(RunMode::Continuous);
+        ledger.check_pruning_resumes().await?;
+        primary.set_mode(RunMode::Stopped);
+        secondary.set_mode(RunMode::Continuous);
+        ledger.add_batches(2 * RETENTION_BATCHES).await?;
+        ledger.model.check_retention().await?;
+        require(secondary.metrics().is_ignored_as_archive, "the second repository raises no condition")?;
+        primary.set_mode(RunMode::Continuous);
+        ledger.check_pruning_resumes().await?;
+        ledger.model.check_retention().await
+    })
+    .await
+}
+
+async fn damaged_objects_are_repaired_from_the_nodes(seed: u64) -> ScenarioResult {
+    run_script(seed, Protocol::NEWEST, async |ledger| {
+        // No prover runs, so the nodes prune nothing.
+        ledger.archive.primary.set_mode(RunMode::Continuous);
+        ledger.add_batches(40).await?;
+        let head = ledger.state().head().batch;
+        for (batches, damage) in
+            [(head - 30..=head - 25, ObjectDamage::Lost), (head - 15..=head - 10, ObjectDamage::Corrupt)]
+        {
+            require(!ledger.archive.primary.damage_log(batches, damage).await.is_empty(), "no object is damaged")?;
+        }
+        sleep(SECOND * 150).await;
+        let reader = ArchiveReader::new(ledger.archive.repository());
+        for batch in 1..=head {
+            let found = reader.read_batches_from(batch).await.unwrap_or_default();
+            let expected = ledger.state().batch_for_provers(batch).unwrap();
+            require(found.first() == expected.as_deref(), &format!("batch {batch} is not repaired"))?;
+        }
+        require(ledger.archive.primary.metrics().missing_batch_count == 0, "the condition remains")
+    })
+    .await
+}
+
+async fn provers_recover_from_their_own_checkpoints_after_old_objects_are_lost(seed: u64) -> ScenarioResult {
+    run_script(seed, Protocol::NEWEST, async |ledger| {
+        ledger.configure(ConfigurationChange::RequireProvers(2)).await;
+        ledger.configure(Setting::PruneUnarchived(false).change()).await;
+        ledger.archive.primary.set_mode(RunMode::Continuous);
+        ledger.provers.start_all().await;
+        ledger.add_batches(7 * RETENTION_BATCHES).await?;
+        let lost = ledger.archive.primary.damage_log(1..=3 * RETENTION_BATCHES, ObjectDamage::Lost).await;
+        for prover in [OLD_PROVER, NEW_PROVER] {
+            ledger.provers.stop(prover).await;
+            ledger.provers.with_setup(prover, |setup| {
+                setup.replace_disk(None);
+                setup.archive = Some(ledger.archive.repository());
+            });
+        }
+        ledger.provers.start_all().await;
+        ledger.add_batches(2).await?;
+        ledger.check_pruning_resumes().await?;
+        sleep(SECOND * 150).await;
+        let reported = ledger.archive.primary.metrics().missing_batch_count;
+        require(
+            reported == lost.count() && reported > 0,
+            &format!("{reported} batches are reported instead of {lost}"),
+        )
     })
     .await
 }
@@ -262,7 +358,7 @@ async fn the_model_detects_a_false_archive_confirmation(seed: u64) -> ScenarioRe
         for first_batch in [2, 1] {
             ledger.model.check_retention().await?;
             let (incarnation, last_batch) = (ledger.state().coverage().incarnation.into(), ledger.state().head().batch);
-            let request = wire::ConfirmArchiveRequest { incarnation, first_batch, last_batch, last_attestation: 0 };
+            let request = wire::ConfirmArchiveRequest { incarnation, first_batch, last_batch, ..Default::default() };
             let (group, api) = ledger.scenario.cluster.api(1).unwrap();
             group.spawn(async move { api.confirm_archive(&request).await }).await.unwrap().map_err(|it| it.message)?;
         }
@@ -295,7 +391,7 @@ async fn a_replacement_prover_recovers_from_its_peer_during_an_archive_outage(se
             (setup.options.key, setup.options.previous_key) = (key, Some(old));
             (setup.has_peers, setup.archive) = (true, Some(ledger.archive.repository()));
         });
-        ledger.archive.set_storage_condition(StoreCondition::Unavailable);
+        ledger.archive.primary.set_storage_condition(StoreCondition::Unavailable);
         ledger.provers.start(OLD_PROVER).await;
         ledger.add_batches(3).await?;
         ledger.provers.stop(NEW_PROVER).await;

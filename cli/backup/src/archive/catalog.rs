@@ -46,9 +46,8 @@ impl LogExtent {
 /// Locates objects in the archived log for a reader, and caches recently used index entries and log objects.
 pub(super) struct LogCatalog {
     repository: Repository,
-    /// The batch ranges of the log objects found by listing the storage. This is `Some` only if the index may still
-    /// refer to deleted objects.
-    existing_object_batch_ranges: Option<Vec<(u64, u64)>>,
+    /// Whether a lost or corrupt object is treated like a gap, instead of failing the read.
+    skips_damaged_objects: bool,
     extents: Vec<LogExtent>,
     unindexed_entries_by_batch_range: BTreeMap<(u64, u64), Arc<[IndexEntry]>>,
     segment_manifest_cache: VecDeque<(IndexSegment, Arc<[IndexEntry]>)>,
@@ -62,11 +61,11 @@ impl std::fmt::Debug for LogCatalog {
 }
 
 impl LogCatalog {
-    pub(super) fn new(repository: Repository, listing: Option<Vec<(u64, u64)>>) -> Self {
+    pub(super) fn new(repository: Repository, skips_damaged_objects: bool) -> Self {
         let (extents, unindexed, manifests, objects) = Default::default();
         Self {
             repository,
-            existing_object_batch_ranges: listing,
+            skips_damaged_objects,
             extents,
             unindexed_entries_by_batch_range: unindexed,
             segment_manifest_cache: manifests,
@@ -74,8 +73,9 @@ impl LogCatalog {
         }
     }
 
-    fn object_exists(&self, entry: &IndexEntry) -> bool {
-        self.existing_object_batch_ranges.as_ref().is_none_or(|log| log.binary_search(&entry.batch_range).is_ok())
+    /// Converts the failure to read a lost or corrupt object into `None`, if such objects are skipped.
+    fn skip_if_damaged<T>(&self, read: Result<T, RepositoryFault>) -> Result<Option<T>, RepositoryFault> {
+        if self.skips_damaged_objects { RepositoryFault::skip_if_corrupt(read) } else { read.map(Some) }
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -84,17 +84,12 @@ impl LogCatalog {
 
     /// Reloads the list of index segments, and the list of log objects that are not indexed yet.
     pub(super) async fn refresh(&mut self) -> Result<(), RepositoryFault> {
-        let (segments, _) = self.repository.list_current_and_obsolete_segments().await?;
-        let indexed_batches: BatchSet =
-            segments.iter().map(|segment| segment.first_batch..=segment.last_batch).collect();
-        let mut extents: Vec<_> = segments.into_iter().map(LogExtent::Indexed).collect();
-        for unindexed_range in Vec::from_iter(BatchSet::from(1..=u64::MAX).difference(&indexed_batches).ranges()) {
-            let log = self.repository.list_log_object_ranges_starting_in(unindexed_range).await?;
-            for contiguous in batches_in_objects(&log).ranges() {
-                extents.extend(
-                    contiguous_objects_after(&log, contiguous.start() - 1).into_iter().map(LogExtent::Unindexed),
-                );
-            }
+        let listing = self.repository.list_log(0).await?;
+        let (indexed_batches, log) = (listing.indexed_batches(), listing.unindexed);
+        let mut extents: Vec<_> = listing.segments.into_iter().map(LogExtent::Indexed).collect();
+        for contiguous in batches_in_objects(&log).ranges() {
+            extents
+                .extend(contiguous_objects_after(&log, contiguous.start() - 1).into_iter().map(LogExtent::Unindexed));
         }
         extents.sort_unstable_by_key(|extent| extent.batch_range().1);
         self.unindexed_entries_by_batch_range.retain(|(first, _), _| !indexed_batches.contains(*first));
@@ -117,7 +112,7 @@ impl LogCatalog {
             // after all its log objects have expired.
             let first_retained = self
                 .repository
-                .list_log_object_ranges_starting_in(1..=oldest.last_batch)
+                .log_objects_starting_in(1..=oldest.last_batch, 1)
                 .await?
                 .first()
                 .map_or(oldest.last_batch + 1, |(first, _)| *first);
@@ -127,6 +122,7 @@ impl LogCatalog {
             last_attestation_number: newest.map_or(0, |entry| entry.last_attestation_number),
             incarnation: self.repository.recorded_identity().await?.unwrap_or_default().incarnation,
             restores: self.repository.restores().await?,
+            checkpoints: self.repository.checkpoints().await?,
             batches,
         })
     }
@@ -141,8 +137,16 @@ impl LogCatalog {
             needed.push(entry.batch_range);
             (next, bytes) = (entry.batch_range.1 + 1, bytes + entry.size_bytes);
         }
+        let objects = match self.load_objects(needed.clone()).await {
+            // A reader that ends before a damaged object must not fail because that object was read ahead.
+            Err(RepositoryFault::ObjectCorrupt(_)) => {
+                let first_object = self.load_object(needed[0]).await;
+                self.skip_if_damaged(first_object)?.into_iter().collect()
+            }
+            objects => objects?,
+        };
         let mut batches = Vec::<BatchRecord>::new();
-        for object in self.load_objects(needed).await? {
+        for object in objects {
             let next = batches.last().map_or(first, |record| record.head.batch + 1);
             batches.extend(object.batches.iter().filter(|record| record.head.batch >= next).cloned());
         }
@@ -160,18 +164,14 @@ impl LogCatalog {
                 let overlaps = |entry: &&IndexEntry| {
                     entry.attested_batches.ranges().any(|it| *it.start() <= last && first <= *it.end())
                 };
-                needed_objects.extend(
-                    entries
-                        .iter()
-                        .filter(overlaps)
-                        .filter(|entry| self.object_exists(entry))
-                        .map(|entry| entry.batch_range),
-                );
+                needed_objects.extend(entries.iter().filter(overlaps).map(|entry| entry.batch_range));
             }
         }
         let mut found = Vec::new();
         for range in needed_objects {
-            found.extend(self.load_object(range).await?.numbered_attestations().filter(|it| {
+            let object = self.load_object(range).await;
+            let Some(object) = self.skip_if_damaged(object)? else { continue };
+            found.extend(object.numbered_attestations().filter(|it| {
                 let statement = &it.attestation.findings.statement;
                 statement.first_batch <= last && first <= statement.last_batch
             }));
@@ -328,17 +328,20 @@ impl LogCatalog {
         let extent = self.extents.get(self.extents.partition_point(|extent| extent.batch_range().1 < batch)).copied();
         let Some(extent) = extent.filter(|extent| extent.batch_range().0 <= batch) else { return Ok(None) };
         let entries = self.index_entries(extent).await?;
-        Ok(entries
-            .get(entries.partition_point(|entry| entry.batch_range.1 < batch))
-            .filter(|entry| self.object_exists(entry))
-            .cloned())
+        Ok(entries.get(entries.partition_point(|entry| entry.batch_range.1 < batch)).cloned())
+    }
+
+    /// Returns the last batch of the object that holds `batch`, without reading that object.
+    pub(super) async fn end_of_object(&mut self, batch: u64) -> Result<u64, RepositoryFault> {
+        Ok(self.entry_for_batch(batch).await?.map_or(batch, |entry| entry.batch_range.1))
     }
 
     async fn index_entries(&mut self, extent: LogExtent) -> Result<Arc<[IndexEntry]>, RepositoryFault> {
         let LogExtent::Indexed(segment) = extent else {
             let range = extent.batch_range();
             if !self.unindexed_entries_by_batch_range.contains_key(&range) {
-                let entry = IndexEntry::from_object(range, &*self.load_object(range).await?);
+                let object = self.load_object(range).await;
+                let entry = IndexEntry::from_object(range, &self.skip_if_damaged(object)?.unwrap_or_default());
                 self.unindexed_entries_by_batch_range.insert(range, [entry].into());
             }
             return Ok(Arc::clone(&self.unindexed_entries_by_batch_range[&range]));

@@ -6,6 +6,7 @@ use client::archive::{LogArchive, assemble_proof, consistency};
 use client::{Client, TransactionProof};
 use futures::FutureExt;
 use ledger::batch::BatchRecord;
+use ledger::governance::SignedChange;
 use ledger::merkle::assembly::ProofPlan;
 use ledger::merkle::verify_inclusion;
 use ledger::transaction::ReceivedTransaction;
@@ -54,6 +55,12 @@ impl ArchiveReader {
         let signed = self.repository.signed_head().await.map_err(to_problem)?;
         // Reload the index, because the cached index may not cover the signed head's batch yet.
         self.contents().await.map(|_| signed)
+    }
+
+    /// Returns the changes that the governors have signed, as far as the archive has stored them. They are not
+    /// verified.
+    pub async fn signed_changes(&self) -> Result<Vec<SignedChange>, Problem> {
+        self.repository.signed_changes().await.map_err(to_problem)
     }
 
     /// Builds the proof of an archived transaction, which consists of a receipt under the given signed head and the

@@ -47,15 +47,6 @@ impl ObjectStorage for RecordingStore {
         self.0.list_objects(directory)
     }
 
-    fn list_objects_between<'a>(
-        &'a self,
-        directory: &'a str,
-        after: &'a str,
-        until: Option<&'a str>,
-    ) -> StorageFuture<'a, Vec<ObjectMeta>> {
-        self.0.list_objects_between(directory, after, until)
-    }
-
     fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()> {
         self.0.remove(names)
     }
@@ -102,7 +93,12 @@ impl Fixture {
             );
         }
         let store = Arc::new(RecordingStore(Arc::new(InMemory::new()), Mutex::default()));
-        Self { batches, subtrees, repository: Repository::new(store.clone(), ObjectProtection::Checksum), store }
+        let repository = Repository { index_fan_in: 3, ..Repository::new(store.clone(), ObjectProtection::Checksum) };
+        Self { batches, subtrees, repository, store }
+    }
+
+    async fn log(&self) -> Vec<(u64, u64)> {
+        self.repository.log_objects_with(1..=u64::MAX).await.unwrap()
     }
 
     fn records(&self, batches: RangeInclusive<u64>) -> Vec<BatchRecord> {
@@ -120,8 +116,9 @@ impl Fixture {
     }
 
     async fn update_index(&self) {
-        let log = self.repository.list_log_object_ranges().await.unwrap();
-        self.repository.remove_stale_segments(&log).await.unwrap();
+        let log = self.log().await;
+        self.repository.remove_expired_segments(log[0].0).await.unwrap();
+        self.repository.remove_stale_segments(&batches_in_objects(&log)).await.unwrap();
         self.repository.update_index(&log, &async |size| assembly::frontier(size, &self.subtrees)).await.unwrap();
     }
 
@@ -196,11 +193,9 @@ async fn the_index_handles_gaps_overlaps_replaced_objects_and_expiry() {
 
     fixture.repository.delete(vec![log_object_path((30, 31))]).await.unwrap();
     assert!(fixture.reader().read_batches_from(30).await.unwrap_err().message.contains(&log_object_path((30, 31))));
-    let limited = ArchiveReader::with_existing_log_objects(
-        fixture.repository.clone(),
-        fixture.repository.list_log_object_ranges().await.unwrap(),
-    );
-    assert_eq!(limited.read_batches_from(20).await.unwrap(), fixture.records(20..=29));
+    let limited = ArchiveReader::skipping_damaged_objects(fixture.repository.clone());
+    assert_eq!(limited.read_batches_from(28).await.unwrap(), fixture.records(28..=29));
+    assert_eq!(limited.read_batches_from(30).await.unwrap(), []);
     for gap in [1..=19, 30..=31, 50..=69] {
         fixture.store_batches(gap, 1).await;
     }
@@ -210,10 +205,7 @@ async fn the_index_handles_gaps_overlaps_replaced_objects_and_expiry() {
     // Both the log's retention period and the oldest snapshot limit which batches expire.
     for (snapshot, time_ms, first) in [(100, 10, 10), (60, 100, 59)] {
         fixture.repository.expire_log(snapshot, Some(time_ms)).await.unwrap();
-        assert_eq!(
-            batches_in_objects(&fixture.repository.list_log_object_ranges().await.unwrap()),
-            (first..=BATCH_COUNT).into()
-        );
+        assert_eq!(batches_in_objects(&fixture.log().await), (first..=BATCH_COUNT).into());
     }
     fixture.update_index().await;
     assert_eq!(fixture.reader().contents().await.unwrap().batches, (59..=BATCH_COUNT).into());

@@ -11,19 +11,18 @@ use crate::log::{self, batches_in_objects, contiguous_objects_after};
 
 use crate::{Repository, RepositoryFault};
 
-/// The number of log objects in a new index segment, and the number of segments that one merge combines. Tests use a
-/// small value.
-const SEGMENT_FAN_IN: usize = if cfg!(test) { 3 } else { 16 };
 /// The maximum number of times that index segments are merged. A fully merged segment covers 65,536 log objects (a week
 /// at the default interval), and has a 5 MB manifest.
 const MERGE_LEVEL_MAX: u64 = 3;
 /// The maximum number of keys in a merged index segment (1.6 GB). The limit keeps merges short, because new objects are
 /// not indexed during a merge.
 const MERGED_KEYS_MAX: u64 = 1 << 27;
+/// The maximum number of obsolete segments that one clean-up deletes. Storage that forbids deletion accumulates them.
+const OBSOLETE_SEGMENT_DELETIONS_MAX: usize = 32;
 
 impl Repository {
-    /// Adds the unindexed objects in `log` to the index, and merges index segments. The newest few objects stay
-    /// unindexed until they fill a segment.
+    /// Adds the objects in `log` to the index unless it covers them, and merges index segments. The newest few objects
+    /// stay unindexed until they fill a segment.
     pub(crate) async fn update_index(
         &self,
         log: &[(u64, u64)],
@@ -38,13 +37,13 @@ impl Repository {
             let (mut next, last) = pending.into_inner();
             let mut objects = contiguous_objects_after(log, next - 1);
             objects.truncate(objects.partition_point(|(_, end)| *end < last) + 1);
-            for objects in objects.chunks(SEGMENT_FAN_IN) {
+            for objects in objects.chunks(self.index_fan_in) {
                 let previous = segments.iter().find(|segment| segment.last_batch + 1 == next);
                 // Postpone an incomplete index segment only if it is at the end of the log and directly follows an
                 // existing segment. Any other segment is written now, because the nodes could prune the Merkle frontier
                 // that it starts from, and because readers would miss an unindexed object that overlaps a segment.
                 let can_wait = previous.is_some() && objects[0].0 == next && stored_batches.last() == Some(last);
-                if can_wait && objects.len() < SEGMENT_FAN_IN {
+                if can_wait && objects.len() < self.index_fan_in {
                     break;
                 }
                 let end = last.min(objects[objects.len() - 1].1);
@@ -55,9 +54,9 @@ impl Repository {
             }
         }
         segments.sort_unstable_by_key(|segment| segment.first_batch);
-        while let Some(start) = segments.windows(SEGMENT_FAN_IN).position(can_merge) {
-            let merged_segment = self.merge_segments(&segments[start..start + SEGMENT_FAN_IN]).await?;
-            for replaced in segments.splice(start..start + SEGMENT_FAN_IN, [merged_segment]).collect::<Vec<_>>() {
+        while let Some(start) = segments.windows(self.index_fan_in).position(can_merge) {
+            let merged_segment = self.merge_segments(&segments[start..start + self.index_fan_in]).await?;
+            for replaced in segments.splice(start..start + self.index_fan_in, [merged_segment]).collect::<Vec<_>>() {
                 // Ignore errors, because the storage may forbid deletion and readers skip replaced index segments
                 // anyway.
                 drop(self.delete_segment(&replaced).await);
@@ -66,30 +65,56 @@ impl Repository {
         Ok(())
     }
 
-    /// Deletes the index segments whose log objects have all expired. Also deletes segments that no longer match `log`,
-    /// so that the next index update rebuilds them.
-    pub(crate) async fn remove_stale_segments(&self, log: &[(u64, u64)]) -> Result<(), RepositoryFault> {
-        let first_stored_batch = log.first().map_or(u64::MAX, |(first_stored_batch, _)| *first_stored_batch);
+    /// Deletes the index segments that a merge has replaced, and those that end before `first_stored_batch`.
+    pub(crate) async fn remove_expired_segments(&self, first_stored_batch: u64) -> Result<(), RepositoryFault> {
         let (segments, replaced) = self.list_current_and_obsolete_segments().await?;
-        for segment in replaced {
-            drop(self.delete_segment(&segment).await);
+        for segment in replaced.iter().rev().take(OBSOLETE_SEGMENT_DELETIONS_MAX) {
+            drop(self.delete_segment(segment).await);
         }
-        for segment in segments {
-            let entries: Vec<IndexEntry> =
-                RepositoryFault::skip_if_corrupt(self.get_decoded(&segment.path()).await)?.unwrap_or_default();
-            let is_missing = |entry: &IndexEntry| {
-                entry.batch_range.1 >= first_stored_batch && log.binary_search(&entry.batch_range).is_err()
-            };
-            if segment.last_batch < first_stored_batch || entries.is_empty() || entries.iter().any(is_missing) {
-                let trees: BTreeSet<_> = entries.iter().filter_map(|entry| entry.merkle_frontiers_file_id).collect();
-                self.delete(trees.into_iter().map(frontiers_path).collect()).await?;
+        for segment in segments.iter().take_while(|segment| segment.last_batch < first_stored_batch) {
+            let entries = RepositoryFault::skip_if_corrupt(self.get_decoded::<Vec<_>>(&segment.path()).await)?;
+            self.delete(frontier_paths(&entries.unwrap_or_default()).collect()).await?;
+            self.delete_segment(segment).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the segments that list other objects for the `repaired` batches than those that now hold them, so that
+    /// the next index update rebuilds these segments.
+    pub(crate) async fn remove_stale_segments(&self, repaired: &BatchSet) -> Result<(), RepositoryFault> {
+        for segment in self.list_current_and_obsolete_segments().await?.0 {
+            let is_affected = !repaired.intersection(&(segment.first_batch..=segment.last_batch).into()).is_empty();
+            if is_affected && self.segment_files_if_current(&segment).await?.0.is_none() {
                 self.delete_segment(&segment).await?;
             }
         }
         Ok(())
     }
 
-    async fn delete_segment(&self, segment: &IndexSegment) -> Result<(), RepositoryFault> {
+    /// Returns the names of a segment's key pages and frontiers, or `None` if its manifest is corrupt or lists an
+    /// object that another has replaced. Also returns the number of objects that were listed.
+    pub(crate) async fn segment_files_if_current(
+        &self,
+        segment: &IndexSegment,
+    ) -> Result<(Option<Vec<String>>, usize), RepositoryFault> {
+        let entries: Option<Vec<IndexEntry>> =
+            RepositoryFault::skip_if_corrupt(self.get_decoded(&segment.path()).await)?;
+        let Some(entries) = entries else { return Ok((None, 0)) };
+        let first_batch = entries.first().map_or(segment.first_batch, |entry| entry.batch_range.0);
+        let log = self.log_objects_with(first_batch..=segment.last_batch).await?;
+        let stored = batches_in_objects(&log);
+        let is_replaced = |entry: &IndexEntry| {
+            let (first, last) = entry.batch_range;
+            log.binary_search(&entry.batch_range).is_err() && !stored.intersection(&(first..=last).into()).is_empty()
+        };
+        let pages = (0..segment.page_count()).map(|page| segment.page_path(page));
+        Ok((
+            (!entries.iter().any(is_replaced)).then(|| pages.chain(frontier_paths(&entries)).collect()),
+            log.len(),
+        ))
+    }
+
+    pub(crate) async fn delete_segment(&self, segment: &IndexSegment) -> Result<(), RepositoryFault> {
         self.delete((0..segment.page_count()).map(|page| segment.page_path(page)).chain([segment.path()]).collect())
             .await
     }
@@ -191,6 +216,12 @@ impl Repository {
         }
         self.put(&merged_segment.path(), canonical_bytes(&entries)).await.map(|()| merged_segment)
     }
+}
+
+fn frontier_paths(entries: &[IndexEntry]) -> impl Iterator<Item = String> + use<> {
+    BTreeSet::from_iter(entries.iter().filter_map(|entry| entry.merkle_frontiers_file_id))
+        .into_iter()
+        .map(frontiers_path)
 }
 
 fn can_merge(segments: &[IndexSegment]) -> bool {

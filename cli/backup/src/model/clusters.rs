@@ -17,7 +17,9 @@ use storage::{FileEntry, Manifest};
 use tokio::time::sleep;
 
 use super::{BackupSimulation, MINUTE, SharedSimulation};
-use crate::source::{BackupNode, BatchRecordStream, ClusterIdentity, NodeReport, SnapshotStream};
+use crate::source::{
+    BackupNode, BatchRecordStream, CheckpointStream, ClusterIdentity, NodeReport, RunningProver, SnapshotStream,
+};
 
 const LEDGER_NAME: &str = "venue";
 
@@ -30,7 +32,7 @@ pub(super) struct ModelCluster {
     id: u8,
     has_incarnation: bool,
     /// The ledger's heads, indexed by batch number.
-    heads: Vec<Head>,
+    pub(super) heads: Vec<Head>,
     earliest_batch: u64,
 }
 
@@ -41,7 +43,7 @@ pub(super) const fn unskewed_batch_time_ms(head: &Head) -> u64 {
 }
 
 /// Deserialises a value from `bytes` padded with zeros, so that its remaining fields are empty.
-fn decode_zero_padded<T: BorshDeserialize>(mut bytes: Vec<u8>) -> T {
+pub(super) fn decode_zero_padded<T: BorshDeserialize>(mut bytes: Vec<u8>) -> T {
     bytes.extend([0; 256]);
     T::deserialize(&mut &bytes[..]).unwrap()
 }
@@ -56,7 +58,7 @@ impl ModelCluster {
         self.heads.get(usize::try_from(head.batch).unwrap()) == Some(head)
     }
 
-    fn head(&self) -> Head {
+    pub(super) fn head(&self) -> Head {
         *self.heads.last().unwrap()
     }
 
@@ -172,7 +174,7 @@ impl BackupNode for ModelNode {
         self.query_cluster(|cluster| {
             let members = [(1, vec![cluster.id])].into();
             let identity = ClusterIdentity { incarnation: cluster.incarnation(), member_ids_and_keys: members };
-            Ok(NodeReport { head: cluster.head(), identity, ledger_time_ms: time_ms })
+            Ok(NodeReport { node: 1, head: cluster.head(), identity, ledger_time_ms: time_ms })
         })
     }
 
@@ -203,6 +205,22 @@ impl BackupNode for ModelNode {
 
     async fn proof_coverage(&self) -> Result<ProofCoverage, Problem> {
         self.query_cluster(|_| Ok(ProofCoverage::default()))
+    }
+
+    async fn policy_records(&self, _: &ledger::Party) -> Result<Vec<ledger::policy::PolicyRecord>, Problem> {
+        self.query_cluster(|_| Ok(Vec::new()))
+    }
+
+    async fn signed_changes(&self) -> Result<Vec<ledger::governance::SignedChange>, Problem> {
+        self.query_cluster(|_| Ok(Vec::new()))
+    }
+
+    async fn provers(&self) -> Result<Vec<RunningProver>, Problem> {
+        self.query_cluster(|_| Ok(Vec::new()))
+    }
+
+    async fn checkpoint(&self, _: &RunningProver) -> Result<Option<CheckpointStream>, Problem> {
+        panic!("the ledger has no provers")
     }
 
     async fn confirm_archive(&self, _: wire::ConfirmArchiveRequest) -> Result<(), Problem> {

@@ -61,9 +61,7 @@ fn is_variable_name(text: &str) -> bool {
 fn parse_value(raw_value: &str) -> Result<String, &'static str> {
     let mut rest = raw_value.trim_start().chars();
     let Some(quote @ ('"' | '\'')) = rest.next() else {
-        let value = without_comment(raw_value).trim();
-        value.split('$').skip(1).try_for_each(refuse_expansion)?;
-        return Ok(value.to_owned());
+        return parse_unquoted_value(without_comment(raw_value).trim());
     };
     let mut value = String::new();
     loop {
@@ -77,8 +75,28 @@ fn parse_value(raw_value: &str) -> Result<String, &'static str> {
             literal => value.push(literal),
         }
     }
-    if !without_comment(rest.as_str()).trim().is_empty() {
+    if !["", ";"].contains(&without_comment(rest.as_str()).trim()) {
         return Err("continues after its closing quote: put the whole value between single quotes");
+    }
+    Ok(value)
+}
+
+/// As in a shell, a final semicolon ends the value, and a backslash escapes punctuation or a space. A backslash before
+/// any other character is part of the value, because nobody writes it as an escape.
+fn parse_unquoted_value(text: &str) -> Result<String, &'static str> {
+    let (mut rest, mut value) = (text.chars(), String::new());
+    while let Some(next) = rest.next() {
+        match next {
+            '\\' if rest.as_str().starts_with(|it: char| it == ' ' || it.is_ascii_punctuation()) => {
+                value.extend(rest.next())
+            }
+            ';' if rest.as_str().is_empty() => value.truncate(value.trim_end().len()),
+            '$' => {
+                refuse_expansion(rest.as_str())?;
+                value.push('$');
+            }
+            literal => value.push(literal),
+        }
     }
     Ok(value)
 }

@@ -5,8 +5,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::prefix::PrefixStore;
 use object_store::{Certificate, ObjectStore, RetryConfig};
 use tonic::transport::Uri;
@@ -56,6 +56,16 @@ impl Provider {
 
 pub(super) fn is_provider_variable(name: &str) -> bool {
     [Provider::S3, Provider::Google, Provider::Azure].iter().any(|provider| provider.reads_variable(name))
+}
+
+/// Whether `name` looks like a storage variable, but no provider reads it.
+pub(super) fn is_unread_variable(name: &str) -> bool {
+    let option = name.to_ascii_lowercase();
+    let is_read = (Provider::S3.reads_variable(name) && option.parse::<AmazonS3ConfigKey>().is_ok())
+        || (Provider::Google.reads_variable(name) && option.parse::<GoogleConfigKey>().is_ok())
+        || (Provider::Azure.reads_variable(name) && option.parse::<AzureConfigKey>().is_ok())
+        || ["AWS_CA_BUNDLE", "AWS_REQUEST_CHECKSUM_CALCULATION"].contains(&name);
+    !is_read && (is_provider_variable(name) || ["S3_", "MINIO_", "GCS_"].iter().any(|prefix| name.starts_with(prefix)))
 }
 
 /// A location in object storage.

@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use client::archive::LogArchive;
 use client::verdict::ProofFile;
-use client::{Client, Consistency, ReferenceForms, TransactionProof, visible_text};
+use client::{Client, ReferenceForms, TransactionProof, visible_text};
 use json::receipts::ReceiptView;
 use ledger::description::{SignedDescription, assets_of};
 use ledger::policy::{Authorization, SignedPolicyStatement};
@@ -17,7 +17,7 @@ use ledger::{Hash, Party, RecordedOutcome, SignedHead, TransactionId};
 use serde_json::{Value, json};
 
 use super::remote::wait_for_majority_signed_head;
-use super::{RepositoryArguments, format_log_time};
+use super::{ArchiveSource, RepositoryArguments, describe_offline_head, format_log_time};
 use crate::cli::endpoints::Endpoints;
 use crate::cli::output::ensure_not_key_file;
 
@@ -70,7 +70,9 @@ impl FindArguments {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
         self.receipt.iter().chain(&self.proof).try_for_each(|file| ensure_not_key_file(file))?;
         ensure!(self.proof.is_none() || self.proof != self.receipt, "--proof and --receipt need different files");
-        let archive = ArchiveReader::new(self.repository_arguments.open().await?);
+        let RepositoryArguments { repository, key_file, .. } = &self.repository_arguments;
+        let mut source = ArchiveSource::open(repository, key_file.as_deref()).await?;
+        let (archive, mut offline_head) = (std::sync::Arc::clone(&source.archive), None);
         eprintln!("Searching the archive");
         let found = self.search(&archive).await?;
         let Some(last) = found.transactions.last() else {
@@ -82,14 +84,15 @@ impl FindArguments {
             );
         };
         if self.receipt.is_some() || self.proof.is_some() {
-            let (signed, nodes) = self.signed_head(&archive, last).await?;
+            let (signed, nodes) = self.signed_head(&mut source, last).await?;
             let mut proofs = Vec::new();
             for transaction in &found.transactions {
                 proofs.push(archive.prove(transaction, &signed, nodes.as_ref()).await?);
             }
             self.write_receipt_and_proof(found.settlement_id, proofs, nodes.as_ref()).await?;
+            offline_head = nodes.is_none().then_some(signed);
         }
-        self.print(&found.transactions);
+        self.print(&found.transactions, offline_head.as_ref());
         Ok(())
     }
 
@@ -143,34 +146,24 @@ impl FindArguments {
     /// rather than from the archive.
     async fn signed_head(
         &self,
-        archive: &ArchiveReader,
+        source: &mut ArchiveSource,
         last: &ArchivedTransaction,
     ) -> anyhow::Result<(SignedHead, Option<Client>)> {
-        let batch = last.head_after_batch.batch;
-        if !self.offline {
-            let client = self.endpoints.client_builder()?.ledger(last.head_after_batch.cluster).connect()?;
-            match client.proof_coverage(Consistency::Linearizable).await {
-                Ok(coverage) => {
-                    ensure!(
-                        archive.contents().await?.restrict_to_cluster_history(&coverage).batches.contains(batch),
-                        "batch {batch} of this repository is not part of the cluster's history. Either --endpoint names another \
-                         ledger, or a restore has DISCARDED the transaction. To prove what the old cluster acknowledged, add \
-                         --offline, and verify the file with the old nodes' keys (--node-key)"
-                    );
-                    if let Some(signed) = wait_for_majority_signed_head(&client, batch).await? {
-                        return Ok((signed, Some(client)));
-                    }
-                    eprintln!("warning: using the archive's signed head, because too few nodes signed the cluster's");
-                }
-                Err(problem) => {
-                    eprintln!("warning: using the archive's signed head, because no node can be used: {problem}")
-                }
+        let (batch, cluster) = (last.head_after_batch.batch, last.head_after_batch.cluster);
+        source.connect(self.offline, async { Ok(self.endpoints.client_builder()?.ledger(cluster).connect()?) }).await?;
+        if let Some(client) = source.nodes() {
+            ensure!(
+                source.contents().await?.batches.contains(batch),
+                "batch {batch} of this repository is not part of the cluster's history. Either --endpoint names another \
+                 ledger, or a restore has DISCARDED the transaction. To prove what the old cluster acknowledged, add \
+                 --offline, and verify the file with the old nodes' keys (--node-key)"
+            );
+            if let Some(signed) = wait_for_majority_signed_head(client, batch).await? {
+                return Ok((signed, Some(client.clone())));
             }
+            eprintln!("warning: using the archive's signed head, because too few nodes signed the cluster's");
         }
-        let signed = archive.signed_head().await?.filter(|signed| signed.head.batch >= batch);
-        let missing =
-            || format!("the archive has no signed head of batch {batch} or later: name a running node with --endpoint");
-        Ok((signed.with_context(missing)?, None))
+        Ok((source.signed_head(batch).await?, None))
     }
 
     async fn write_receipt_and_proof(
@@ -223,7 +216,8 @@ impl FindArguments {
         write_output_file("proof", file, &proof.to_json())
     }
 
-    fn print(&self, transactions: &[ArchivedTransaction]) {
+    fn print(&self, transactions: &[ArchivedTransaction], offline_head: Option<&SignedHead>) {
+        offline_head.iter().for_each(|signed| eprintln!("offline: {}", describe_offline_head(signed)));
         let mut views = Vec::<Value>::new();
         for ArchivedTransaction { head_after_batch: head, outcome, .. } in transactions {
             let (id, batch, time) = (outcome.transaction, head.batch, format_log_time(head));
@@ -246,7 +240,11 @@ impl FindArguments {
         }
         if self.repository_arguments.json {
             let [receipt, proof] = [&self.receipt, &self.proof].map(|file| file.as_deref().map(Path::to_string_lossy));
-            println!("{:#}", json!({ "transactions": views, "receipt": receipt, "proof": proof }));
+            let offline_head = offline_head.map(|signed| json::head(&signed.head));
+            println!(
+                "{:#}",
+                json!({ "transactions": views, "receipt": receipt, "proof": proof, "offline_head": offline_head })
+            );
         }
     }
 }

@@ -4,16 +4,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::backup::{BackupNode, BatchRecordStream, ClusterIdentity, NodeReport, SnapshotStream};
+use ::backup::{
+    BackupNode, BatchRecordStream, CheckpointStream, ClusterIdentity, NodeReport, RunningProver, SnapshotStream,
+};
 use client::{Access, Client, ConfigurationFault, Consistency, LedgerApi, Numbered};
-use futures::StreamExt;
-use ledger::SignedHead;
+use futures::{StreamExt, TryStreamExt};
 use ledger::coverage::ProofCoverage;
+use ledger::governance::SignedChange;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
+use ledger::policy::PolicyRecord;
+use ledger::{Party, SignedHead};
 use proto::{Problem, ProblemKind, wire};
 use tls::timeout_excluding_lookup;
 
 use crate::cli::endpoints::{AdminConnection, request_node};
+use crate::cli::prover::{PeerProver, REPORT_AGE_MAX};
 
 /// How long a node may take to report its state, including the time for a leader election.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,7 +82,7 @@ impl BackupNode for RemoteNode {
             let members = cluster.members.iter().filter(|member| !member.key.is_empty());
             let members = members.map(|member| (member.node, member.key.to_vec())).collect();
             let identity = ClusterIdentity { incarnation: cluster.incarnation.to_vec(), member_ids_and_keys: members };
-            Ok(NodeReport { head, identity, ledger_time_ms: cluster.log_time_ms })
+            Ok(NodeReport { node: cluster.node, head, identity, ledger_time_ms: cluster.log_time_ms })
         };
         let timed_out = |_elapsed| {
             Problem::new(ProblemKind::Timeout, format!("{} did not respond, or cannot reach a majority", self.address))
@@ -106,12 +111,41 @@ impl BackupNode for RemoteNode {
         self.client().proof_coverage(Consistency::Linearizable).await
     }
 
-    async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem> {
-        // Skip the confirmation RPC if the ledger's pruning does not wait for an archive, or if the batch is already
-        // recorded as archived. This also avoids calling older nodes that do not support the RPC.
-        if self.proof_coverage().await?.last_archived_batch.is_none_or(|batch| batch >= request.last_batch) {
-            return Ok(());
+    async fn policy_records(&self, party: &Party) -> Result<Vec<PolicyRecord>, Problem> {
+        self.client().policy_records(party).await
+    }
+
+    async fn signed_changes(&self) -> Result<Vec<SignedChange>, Problem> {
+        match self.client().signed_changes(1, Consistency::Linearizable).await {
+            Err(problem) if problem.kind == ProblemKind::Unsupported => Ok(Vec::new()),
+            response => Ok(response?.1),
         }
+    }
+
+    async fn provers(&self) -> Result<Vec<RunningProver>, Problem> {
+        let get_status = |mut admin: AdminConnection| async move { admin.get_status(wire::GetStatusRequest {}).await };
+        let status = request_node(&self.access, &self.address, get_status).await?;
+        let progress = status.proofs.map(|proofs| proofs.provers).unwrap_or_default();
+        let is_running =
+            |it: &wire::ProverReport| Duration::from_millis(it.age_ms) <= REPORT_AGE_MAX && !it.http_address.is_empty();
+        let prover = |report: wire::ProverReport| {
+            Some(RunningProver {
+                key: proto::convert::decode_canonical("key", &report.key).ok()?,
+                last_attested_batch: progress.iter().find(|it| it.key == report.key)?.last_batch,
+                address: report.http_address,
+            })
+        };
+        Ok(status.prover_reports.into_iter().filter(is_running).filter_map(prover).collect())
+    }
+
+    async fn checkpoint(&self, prover: &RunningProver) -> Result<Option<CheckpointStream>, Problem> {
+        let unreachable = |fault: anyhow::Error| Problem::new(ProblemKind::Unreachable, format!("{fault:#}"));
+        let peer = PeerProver { address: prover.address.clone(), tls: self.access.tls.clone() };
+        let download = peer.signed_checkpoint(prover.last_attested_batch + 1).await.map_err(unreachable)?;
+        Ok(download.map(|pieces| pieces.map_err(unreachable).boxed()))
+    }
+
+    async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem> {
         let request = &request;
         let confirm = |mut admin: AdminConnection| async move { admin.confirm_archive(request.clone()).await };
         request_node(&self.access, &self.address, confirm).await.map(drop)

@@ -6,10 +6,11 @@ mod deployment;
 mod provers;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::ValueEnum;
+use ledger::Party;
 use proto::wire;
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +41,7 @@ pub(in crate::cli) enum Check {
     Retention,
     /// No node reports any other health condition, and the newest protocol version is active
     Health,
-    /// The archive has every pruned batch, and pruning waits for it
+    /// The archive has every pruned batch within its retention period, and pruning waits for it
     Archive,
     /// The offline copy of the backup key opens the repository
     OfflineKey,
@@ -60,6 +61,8 @@ pub(super) struct CheckInputs<'a> {
     pub(super) repository_inspection: &'a RepositoryInspection,
     /// The path of the offline copy of the backup key, if available.
     pub(super) offline_backup_key_file: Option<&'a Path>,
+    /// The prover and validator key files that a restore would use, with their public keys.
+    pub(super) recovery_keys: &'a [(PathBuf, Party)],
     pub(super) now: SystemTime,
 }
 
@@ -67,6 +70,8 @@ pub(super) struct CheckResult {
     /// A summary of the observed state, which is shown whether or not the check passed.
     pub(super) summary: String,
     pub(super) findings: Vec<Finding>,
+    /// Problems that do not fail the check.
+    pub(super) advice: Vec<Finding>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -77,7 +82,11 @@ pub(super) struct Finding {
 
 impl CheckResult {
     fn new(summary: impl Into<String>) -> Self {
-        Self { summary: summary.into(), findings: Vec::new() }
+        Self { summary: summary.into(), findings: Vec::new(), advice: Vec::new() }
+    }
+
+    fn add_advice(&mut self, problem: impl Into<String>, remedy: impl Into<String>) {
+        self.advice.push(Finding { problem: problem.into(), remedy: remedy.into() });
     }
 
     fn add_finding(&mut self, problem: impl Into<String>, remedy: impl Into<String>) {
@@ -111,8 +120,8 @@ impl Check {
             Self::Retention => check_retention(inputs.cluster_state),
             Self::Health => check_health(inputs.cluster_state),
             Self::Archive => backups::check_archive(inputs),
-            Self::OfflineKey => backups::check_offline_key(inputs),
-            Self::ProverRecovery => provers::check_prover_recovery_sources(inputs.cluster_state),
+            Self::OfflineKey => backups::check_offline_keys(inputs),
+            Self::ProverRecovery => provers::check_prover_recovery(inputs),
             Self::Deployment => deployment::check_deployment(inputs),
         };
         self.add_health_condition_findings(inputs.cluster_state, &mut outcome);

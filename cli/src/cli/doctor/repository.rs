@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ::backup::{Repository, RepositoryFault, StorageSettings};
 use proto::wire;
+use seams::{Clock, SystemClock};
 use tokio::time::timeout;
 
 use crate::cli::init::DeploymentDirectory;
@@ -44,7 +45,7 @@ impl RepositoryReader {
             let open_result =
                 timeout(OPEN_TIMEOUT, Repository::open_with_settings(location, Some(key_file), settings)).await;
             let repository = open_result.map_err(timed_out)??.with_retry_timeout(OPEN_TIMEOUT);
-            timeout(LISTING_TIMEOUT, repository.inspect()).await.map_err(timed_out)?
+            timeout(LISTING_TIMEOUT, repository.inspect(SystemClock.unix_millis())).await.map_err(timed_out)?
         };
         match Box::pin(inspect).await {
             Ok(report) => RepositoryInspection::Readable(report),

@@ -30,7 +30,7 @@ fn health(conditions: &[&str], days_left: Option<u64>) -> Option<wire::HealthDet
 fn key_check_value(key_file: Option<&Path>) -> bytes::Bytes {
     let directory = tempfile::tempdir().unwrap();
     let inspect = async {
-        ::backup::Repository::open_or_create(directory.path().to_str().unwrap(), key_file).await?.inspect().await
+        ::backup::Repository::open_or_create(directory.path().to_str().unwrap(), key_file).await?.inspect(NOW_MS).await
     };
     tokio::runtime::Runtime::new().unwrap().block_on(inspect).unwrap().key_check
 }
@@ -47,6 +47,10 @@ fn complete_archive() -> wire::RepositoryReport {
         is_archive: true,
         keep_log_ms: None,
         key_check: UNENCRYPTED_KEY_CHECK.clone(),
+        first_required_batch: Some(1),
+        corrupt: Vec::new(),
+        scrubs: vec![wire::ScrubReport { part: "log".to_owned(), verified_ms: NOW_MS - 60_000, batch: None }],
+        checkpoint_keys: vec![vec![7; 32].into()],
     }
 }
 
@@ -104,6 +108,7 @@ fn evidence(state: &ClusterState) -> CheckInputs<'_> {
         repository_inspection: &RepositoryInspection::Inaccessible,
         deployment: None,
         offline_backup_key_file: None,
+        recovery_keys: &[],
         now,
     }
 }
@@ -195,6 +200,24 @@ fn conditions_that_prevent_a_restore_or_an_audit_fail_a_check() {
         // covers them.
         (|it| edit_repository_report(it, |report| report.log = batches(&[(1, 3), (7, 9)])), ""),
         (|it| edit_repository_report(it, |report| report.is_archive = false), "archive"),
+        (|it| edit_repository_report(it, |report| report.corrupt = batches(&[(5, 5)])), "archive"),
+        // A retention period excuses only the batches that are older than it.
+        (
+            |it| {
+                edit_repository_report(it, |report| {
+                    (report.log, report.keep_log_ms) = (batches(&[(3, 9)]), Some(DAY_MS))
+                })
+            },
+            "archive",
+        ),
+        (
+            |it| {
+                edit_repository_report(it, |report| {
+                    (report.log, report.first_required_batch) = (batches(&[(3, 9)]), Some(3))
+                })
+            },
+            "",
+        ),
         (|it| it.governance.settings.waits_for_archive = false, "archive"),
         (|it| second_node_mut(it).health_details = health(&["archive_overdue"], Some(300)), "archive"),
         (|it| second_node_mut(it).health_details = health(&["proof_gap"], Some(300)), "attestation"),
@@ -271,6 +294,24 @@ fn the_offline_key_passes_only_if_it_was_read_and_opens_the_repository() {
         let checklist =
             Checklist::evaluate(&CheckInputs { offline_backup_key_file: offline_key, ..evidence(&state) }, &[]);
         assert_eq!(checklist.failed_checks().join(" "), expected, "{}", checklist.text());
+    }
+}
+
+#[test]
+fn a_slow_scrub_a_missing_checkpoint_and_a_retired_key_are_only_advice() {
+    let (mut state, key) = (hardened_cluster(), |number| Party::from_bytes([number; 32]));
+    let text = checklist(&state, &[], &[]).text();
+    assert!(text.contains("last verified: log 1m ago") && !text.contains("advice"), "{text}");
+    edit_repository_report(&mut state, |report| {
+        (report.scrubs[0].verified_ms, report.checkpoint_keys) = (NOW_MS - 31 * DAY_MS, Vec::new());
+    });
+    let recovery_keys = [("current.key".into(), key(7)), ("retired.key".into(), key(9))];
+    let checklist = Checklist::evaluate(&CheckInputs { recovery_keys: &recovery_keys, ..evidence(&state) }, &[]);
+    let text = checklist.text();
+    assert!(checklist.failed_checks().is_empty() && !text.contains("current.key"), "{text}");
+    for advice in ["advice: parts of the repository", "advice: the repository has no checkpoint", "advice: retired.key"]
+    {
+        assert!(text.contains(advice), "{text}");
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn write_env_files(directory: &DeploymentDirectory, storage: &Deploym
     let mut settings = settings_from_pairs([
         ("COMPOSE_PROJECT_NAME", Some(deployment.ledger.clone())),
         ("COMPOSE_PATH_SEPARATOR", Some(":".to_owned())),
-        ("COMPOSE_FILE", Some(compose_files(deployment).join(":"))),
+        ("COMPOSE_FILE", Some(compose_files(deployment, storage.provers.is_some()).join(":"))),
         ("SERIATIM_INIT_DIR", Some(directory.quoted_path(""))),
         ("SERIATIM_CLUSTER", Some(deployment.ledger.clone())),
         ("SERIATIM_INITIALIZE", Some(deployment.initialize_until.is_some().to_string())),
@@ -47,7 +47,7 @@ pub(super) fn write_env_files(directory: &DeploymentDirectory, storage: &Deploym
     update_settings_file(directory, ENV_FILE, "=", &settings)
 }
 
-fn compose_files(deployment: &Deployment) -> Vec<&'static str> {
+fn compose_files(deployment: &Deployment, is_read_only: bool) -> Vec<&'static str> {
     let (tls, has_five_nodes, backups) = (deployment.tls, deployment.node_ids.len() == 5, deployment.backups.is_some());
     let files = [
         ("docker-compose.yml", true),
@@ -59,10 +59,12 @@ fn compose_files(deployment: &Deployment) -> Vec<&'static str> {
         ("five-init-tls.yml", has_five_nodes && tls),
         ("backups.yml", backups),
         ("backups-tls.yml", backups && tls),
-        ("archive.yml", deployment.has_archive()),
+        ("archive.yml", deployment.has_archive() && !is_read_only),
+        ("archive-read-only.yml", is_read_only),
         ("prover-2.yml", deployment.second_prover),
         ("prover-2-tls.yml", deployment.second_prover && tls),
-        ("prover-2-archive.yml", deployment.second_prover && deployment.has_archive()),
+        ("prover-2-archive.yml", deployment.second_prover && deployment.has_archive() && !is_read_only),
+        ("prover-2-archive-read-only.yml", deployment.second_prover && is_read_only),
     ];
     files.into_iter().filter_map(|(file, is_used)| is_used.then_some(file)).collect()
 }

@@ -15,7 +15,7 @@ use ledger::governance::Quorum;
 use serde::{Deserialize, Serialize};
 use tls::{Files, OwnFiles};
 
-use super::storage::DeploymentStorage;
+use super::storage::{DeploymentStorage, StorageUser};
 use crate::cli::backups::parse_log_retention;
 use crate::cli::doctor::Check;
 use crate::cli::endpoints::Endpoints;
@@ -44,6 +44,9 @@ pub(super) const BACKUP_SECRETS_DIRECTORY: &str = "secrets/keys/backups";
 pub(super) const BACKUP_KEY_FILE: &str = "secrets/keys/backups/backup.key";
 pub(super) const PREVIOUS_BACKUP_KEY_FILE: &str = "secrets/keys/backups/previous-backup.key";
 pub(super) const STORAGE_ENV_FILE: &str = "secrets/storage.env";
+/// The provers' own storage settings, and the directory of everything that they need to read the archive.
+pub(super) const PROVER_STORAGE_ENV_FILE: &str = "secrets/prover-storage.env";
+pub(super) const PROVER_ARCHIVE_DIRECTORY: &str = "secrets/keys/archive";
 /// The copy of the CA certificate that stays in the deployment directory after the CA's key is moved offline.
 pub(super) const CA_CERTIFICATE_FILE: &str = "ca.crt";
 
@@ -246,6 +249,10 @@ impl Deployment {
         time.with_context(|| format!("--keep-history must be a duration such as 12h or 30days (not `m`: write min or month), from {shortest:?} to a million years, or `everything`")).map(Some)
     }
 
+    pub(super) fn log_retention(&self) -> Option<LogRetention> {
+        parse_log_retention(self.keep_log.as_deref()?).ok()
+    }
+
     /// The ids that this deployment's nodes have or are known to have had.
     pub(super) fn used_node_ids(&self) -> BTreeSet<u64> {
         let first_ids = (1..).take(self.founders);
@@ -345,14 +352,7 @@ impl Deployment {
     /// `seriatim doctor` check and a description of the risk.
     fn disabled_safeguards(&self) -> Vec<(Check, &'static str)> {
         let one_key_suffices = self.governors.is_empty() || self.certificates_required < 2;
-        let log_expires =
-            matches!(self.keep_log.as_deref().map(parse_log_retention), Some(Ok(LogRetention::Period(_))));
         let protections = [
-            (
-                log_expires,
-                Check::Archive,
-                "once the first batches have left the archive, an audit must trust a checkpoint",
-            ),
             (!self.tls, Check::Tls, "without TLS, anybody who can reach a node can administer the cluster"),
             (one_key_suffices, Check::StolenKey, "one stolen key is enough to move anybody's funds"),
             (!self.prover, Check::Attestation, "without a prover, no batch is attested"),
@@ -379,6 +379,10 @@ impl Deployment {
         let is_local = self.backups.as_ref().is_some_and(|location| !location.contains("://"));
         let local = "the backups are stored beside the cluster: copy them elsewhere, or use object storage";
         let risks = [
+            (
+                matches!(self.log_retention(), Some(LogRetention::Period(_))),
+                "once the first batches have left the archive, an audit must trust a checkpoint",
+            ),
             (is_local, local),
             (
                 self.backups.is_some() && !self.has_archive(),
@@ -533,7 +537,7 @@ impl DeploymentDirectory {
     pub(in crate::cli) fn backup_location_and_credentials(&self) -> Option<(String, PathBuf, StorageSettings)> {
         let location =
             self.deployment.backups.clone().filter(|location| !location.starts_with(BACKUP_VOLUME_KEYWORD))?;
-        let storage = DeploymentStorage::read(&self.root, None, &self.deployment).ok()?;
+        let storage = DeploymentStorage::read(StorageUser::Backups, &self.root, None, &self.deployment).ok()?;
         let variables = storage.environment_variables(&self.path(BACKUP_SECRETS_DIRECTORY).to_string_lossy());
         Some((location, self.path(BACKUP_KEY_FILE), StorageSettings::from_variables(variables)))
     }

@@ -54,6 +54,9 @@ fn build_chart_values(deployment: &Deployment, storage: &DeploymentStorage) -> V
     if deployment.second_prover {
         values["prover"] = json!({ "secondKeySecret": "prover-2-key" });
     }
+    if storage.provers.is_some() {
+        values["prover"]["archiveSecret"] = "archive-key".into();
+    }
     if let Some(image) = &deployment.image {
         values["image"] = image_values(image);
     }
@@ -106,6 +109,11 @@ fn build_secret_values(directory: &DeploymentDirectory, storage: &DeploymentStor
             secrets["backup-key"]["previous-backup.key"] = directory.read(PREVIOUS_BACKUP_KEY_FILE)?.into();
         }
         secrets["backup-storage"] = json!(storage.environment_variables("/keys"));
+    }
+    if let Some(provers) = &storage.provers {
+        secrets["archive-key"] = json!(provers.contents_by_file_name());
+        secrets["archive-key"]["backup.key"] = directory.read(BACKUP_KEY_FILE)?.into();
+        secrets["archive-key"]["archive.env"] = provers.to_env_file("/keys").into();
     }
     if !deployment.tls {
         return Ok(secrets);

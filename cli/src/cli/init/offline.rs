@@ -4,13 +4,15 @@
 //! Invariant: replacing the backup key requires both a new backup repository and an update of the key's offline copy.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use client::Key;
+use ledger::Party;
 
 use super::deployment::{
     BACKUP_KEY_FILE, CA_CERTIFICATE_FILE, CA_DIRECTORY, DEPLOYMENT_FILE, Deployment, DeploymentDirectory,
-    OFFLINE_BACKUP_KEY_FILE, PREVIOUS_BACKUP_KEY_FILE, STORAGE_ENV_FILE,
+    OFFLINE_BACKUP_KEY_FILE, PREVIOUS_BACKUP_KEY_FILE, PROVER_STORAGE_ENV_FILE, STORAGE_ENV_FILE,
 };
 use super::secrets::check_authority;
 
@@ -26,6 +28,20 @@ const BACKUP_PUBLIC_KEY_FILE: &str = "secrets/backup-key.public";
 fn read_public_key(directory: &DeploymentDirectory, file: &str) -> anyhow::Result<Option<String>> {
     let path = directory.path(file);
     Ok(path.exists().then(|| Key::load(&path)).transpose()?.map(|key| key.party().to_string()))
+}
+
+/// Returns the prover and validator keys that a restore would deploy, with their files. They are the copies in
+/// `offline`, or else in the directory's own `offline/`. Without either, they are the originals of those copies.
+pub(in crate::cli) fn recovery_keys(
+    directory: Option<&DeploymentDirectory>,
+    offline: Option<&Path>,
+) -> Vec<(PathBuf, Party)> {
+    let roots = offline.map(|offline| offline.join("deployment")).into_iter();
+    let mut roots = roots.chain(directory.into_iter().flat_map(|it| [it.path(OFFLINE_COPIES_DIRECTORY), it.path("")]));
+    let Some(root) = roots.find(|root| root.join(DEPLOYMENT_FILE).exists()) else { return Vec::new() };
+    let deployment = directory.map(|it| it.deployment.clone()).or_else(|| Deployment::read(&root).ok().flatten());
+    let files = deployment.iter().flat_map(Deployment::signing_key_files).map(|file| root.join(file));
+    files.filter_map(|file| Key::load(&file).ok().map(|key| (file, key.party()))).collect()
 }
 
 /// Records that the current backup key encrypts the repository.
@@ -169,12 +185,13 @@ pub(super) fn restore_from_offline(directory: &DeploymentDirectory) -> anyhow::R
 /// Lists the files under `root` that need an offline copy because `init` cannot regenerate them: keys, storage settings
 /// and operator-edited settings.
 fn irreplaceable_files(directory: &DeploymentDirectory, root: &str) -> anyhow::Result<Vec<String>> {
-    let mut files =
-        [CA_CERTIFICATE_FILE, STORAGE_ENV_FILE, "compose.env", "overrides.yaml"].map(str::to_owned).to_vec();
+    let mut files = [CA_CERTIFICATE_FILE, STORAGE_ENV_FILE, PROVER_STORAGE_ENV_FILE, "compose.env", "overrides.yaml"]
+        .map(str::to_owned)
+        .to_vec();
     for host in &directory.deployment.hosts {
         files.extend(["node.toml", "prover.toml", "backups.env"].map(|file| format!("hosts/{host}/{file}")));
     }
-    for role in ["validator", "prover", "prover-2", "backups"] {
+    for role in ["validator", "prover", "prover-2", "backups", "archive"] {
         let path = directory.path(&format!("{root}secrets/keys/{role}"));
         if path.exists() {
             for entry in fs::read_dir(&path).with_context(|| format!("reading {}", path.display()))? {
@@ -183,7 +200,12 @@ fn irreplaceable_files(directory: &DeploymentDirectory, root: &str) -> anyhow::R
         }
     }
     files.retain(|file| {
-        file != BACKUP_KEY_FILE && !file.contains("/.") && directory.path(&format!("{root}{file}")).is_file()
+        let is_generated =
+            ["backup.key", "archive.env"].iter().any(|name| *file == format!("secrets/keys/archive/{name}"));
+        file != BACKUP_KEY_FILE
+            && !is_generated
+            && !file.contains("/.")
+            && directory.path(&format!("{root}{file}")).is_file()
     });
     files.sort();
     Ok(files)

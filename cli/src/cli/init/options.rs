@@ -43,6 +43,9 @@ pub(super) struct DeploymentOptions {
     /// identity of the host or pod]
     #[arg(long, value_name = "FILE", conflicts_with = "no_backups")]
     pub(super) backup_env: Option<PathBuf>,
+    /// File like --backup-env, with read-only credentials for the provers [default: they use those of --backup-env]
+    #[arg(long, value_name = "FILE", conflicts_with = "no_backups")]
+    pub(super) archive_env: Option<PathBuf>,
     /// How long the nodes retain history, or `everything` [default: 12h]
     #[arg(long, value_name = "TIME")]
     keep_history: Option<String>,
@@ -152,6 +155,10 @@ impl DeploymentOptions {
                 applied.ledger
             );
         }
+        ensure!(
+            edited.keep_log.is_some() || applied.keep_log.is_none() || edited.backups.is_none(),
+            "`keep-log` cannot be removed, because the repository remembers it: set it to \"forever\" or a period"
+        );
         let mut options = Self {
             nodes: u8::try_from(edited.node_ids.len()).ok(),
             no_backups: edited.backups.is_none(),

@@ -11,7 +11,7 @@ use super::deployment::{
 use super::settings_file::{
     self, Settings, archive_variables, quote_if_needed, settings_from_pairs, update_settings_file,
 };
-use super::storage::DeploymentStorage;
+use super::storage::{DeploymentStorage, write_files};
 
 const CONFIG_DIRECTORY: &str = "/etc/seriatim";
 
@@ -99,19 +99,20 @@ impl HostConfigWriter<'_> {
             ("data-dir", quoted_value("/var/lib/seriatim/prover")),
             ("key-file", quoted_value("/etc/seriatim/prover-signing.key")),
         ]);
-        if let Some((_, peer)) =
-            deployment.prover_key_files_and_hosts().into_iter().find(|(_, host)| *host != self.host_name)
-        {
+        let peer = deployment.prover_key_files_and_hosts().into_iter().find(|(_, host)| *host != self.host_name);
+        // The other prover and the backup process download this prover's checkpoints.
+        if peer.is_some() || deployment.has_archive() {
             settings.push(("http-listen".to_owned(), quoted_value("0.0.0.0:7680")));
-            settings.push(("peers".to_owned(), quoted_value(&format!("{peer}:7680"))));
         }
+        settings.extend(peer.map(|(_, peer)| ("peers".to_owned(), quoted_value(&format!("{peer}:7680")))));
         if deployment.keep_log.is_some() {
             // A repository in a local directory is readable only on the first host.
             let archive =
                 deployment.backups.as_deref().filter(|_| slot == 1 || deployment.backup_bucket_url().is_some());
             if archive.is_some() {
-                self.copy_backup_secrets(storage)?;
-                self.directory.write(&self.host_file_path("archive.env"), &storage.to_env_file(CONFIG_DIRECTORY))?;
+                self.copy_backup_secrets(&[storage.for_provers()])?;
+                self.directory
+                    .write(&self.host_file_path("archive.env"), &storage.for_provers().to_env_file(CONFIG_DIRECTORY))?;
             }
             settings.extend(settings_file::settings_from_pairs([
                 ("archive", archive.and_then(quoted_value)),
@@ -124,7 +125,7 @@ impl HostConfigWriter<'_> {
     }
 
     fn write_backup_config(&self, repository: String, storage: &DeploymentStorage) -> anyhow::Result<()> {
-        self.copy_backup_secrets(storage)?;
+        self.copy_backup_secrets(&[storage, storage.for_provers()])?;
         let mut settings = settings_from_pairs([
             ("SERIATIM_BACKUP_REPOSITORY", Some(repository)),
             ("SERIATIM_BACKUP_STATE_DIR", Some("/var/lib/seriatim".to_owned())),
@@ -157,14 +158,15 @@ impl HostConfigWriter<'_> {
         )
     }
 
-    fn copy_backup_secrets(&self, storage: &DeploymentStorage) -> anyhow::Result<()> {
+    fn copy_backup_secrets(&self, storages: &[&DeploymentStorage]) -> anyhow::Result<()> {
         self.copy(BACKUP_KEY_FILE, "backup.key")?;
         // Deploy the previous backup key too. Its presence also allows `deploy/package/install` to replace the host's
         // backup key.
         if self.directory.deployment.has_previous_key {
             self.copy(PREVIOUS_BACKUP_KEY_FILE, "previous-backup.key")?;
         }
-        storage.write_files(self.directory, &format!("hosts/{}", self.host_name))
+        let files = storages.iter().flat_map(|storage| storage.contents_by_file_name()).collect();
+        write_files(self.directory, &format!("hosts/{}", self.host_name), &files)
     }
 
     /// Copies a TLS certificate, its key and the CA certificate into the host's directory, and returns the settings for

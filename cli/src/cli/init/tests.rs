@@ -153,6 +153,8 @@ fn init_warns_of_missing_credentials_and_unapplied_ledger_settings() {
     assert!(!warns("--keep-history 1day", "has not changed"));
     assert!(!warns("--node-ids 1,2,4", "has not changed"));
     assert!(warns("--keep-history 30days", "has not changed"));
+    let misspelt = format!("--backup-env {}", operator.write_external_file("s3.env", "AWS_S3_ENDPOINT=https://s3\n"));
+    assert!(warns(&misspelt, "no process reads AWS_S3_ENDPOINT"));
 }
 
 #[test]

@@ -2,12 +2,12 @@
 //! repository does not prevent proving.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ::backup::{ArchiveReader, Repository, StorageSettings};
 use client::Numbered;
-use client::archive::{ArchiveContents, ArchiveReadFuture, LogArchive};
+use client::archive::{ArchiveContents, ArchiveReadFuture, LogArchive, StoredCheckpoint};
 use futures::FutureExt;
 use ledger::batch::BatchRecord;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
@@ -85,5 +85,9 @@ impl LogArchive for LazyArchive {
 
     fn read_subtree_hashes(&self, requested: BTreeSet<Subtree>) -> ArchiveReadFuture<'_, SubtreeHashes> {
         self.read(move |reader| reader.read_subtree_hashes(requested)).boxed()
+    }
+
+    fn download_checkpoint<'a>(&'a self, checkpoint: StoredCheckpoint, file: &'a Path) -> ArchiveReadFuture<'a, ()> {
+        async move { self.access.open().await?.download_checkpoint(checkpoint, file).await }.boxed()
     }
 }

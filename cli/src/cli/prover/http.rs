@@ -21,8 +21,9 @@ use tokio_util::io::ReaderStream;
 use super::metrics::ProverMetrics;
 use super::peer::PeerStatus;
 
-/// A function that opens the prover's newest checkpoint before a given batch, if there is one.
-type CheckpointOpener = Arc<dyn Fn(u64) -> std::io::Result<Option<std::fs::File>> + Send + Sync>;
+/// A function that opens the prover's newest checkpoint before a given batch, if there is one. The second argument
+/// requests a signature.
+type CheckpointOpener = Arc<dyn Fn(u64, bool) -> std::io::Result<Option<std::fs::File>> + Send + Sync>;
 
 /// Builds the prover's HTTP routes. `ledger` is used to check whether the ledger is private, which restricts checkpoint
 /// downloads.
@@ -65,8 +66,9 @@ pub(super) fn status_router(
 fn open_newest_checkpoint(
     checkpoints: &CheckpointOpener,
     before: u64,
+    is_signed: bool,
 ) -> std::io::Result<Option<(Option<u64>, std::fs::File)>> {
-    let Some(checkpoint) = checkpoints(before)? else { return Ok(None) };
+    let Some(checkpoint) = checkpoints(before, is_signed)? else { return Ok(None) };
     let metadata = checkpoint.metadata()?;
     Ok(Some((metadata.is_file().then_some(metadata.len()), checkpoint)))
 }
@@ -80,11 +82,16 @@ async fn serve_checkpoint(
     if peer != Peer::WithoutTls && !has_full_read_access(peer) && ledger.is_private().await? {
         require_full_read_access(peer, "downloading a prover checkpoint")?;
     }
-    let before = request.uri().query().and_then(|query| query.split('&').find_map(|it| it.strip_prefix("before=")));
+    let query = request.uri().query().unwrap_or_default();
+    let parameters = || query.split('&');
+    let (before, is_signed) =
+        (parameters().find_map(|it| it.strip_prefix("before=")), parameters().any(|it| it == "signed"));
     let before = before.map(str::parse::<u64>).transpose();
     let before = before.map_err(|fault| Problem::bad_request("before", format!("expected a batch number: {fault}")))?;
-    let open_result =
-        tokio::task::spawn_blocking(move || open_newest_checkpoint(&checkpoints, before.unwrap_or(u64::MAX))).await;
+    let open_result = tokio::task::spawn_blocking(move || {
+        open_newest_checkpoint(&checkpoints, before.unwrap_or(u64::MAX), is_signed)
+    })
+    .await;
     let found = open_result.map_err(std::io::Error::from).flatten().map_err(|fault| {
         if fault.kind() == std::io::ErrorKind::ResourceBusy {
             return Problem::new(
@@ -141,9 +148,9 @@ mod tests {
         let content: Vec<u8> = (0..3_000_000_u32).flat_map(u32::to_le_bytes).collect();
         let (found, missing) = (path.clone(), directory.path().to_owned());
         let checkpoints: [(CheckpointOpener, u16); 3] = [
-            (Arc::new(move |_| std::fs::File::open(&found).map(Some)), 200),
-            (Arc::new(|_| Ok(None)), 404),
-            (Arc::new(move |_| std::fs::File::open(missing.join("gone")).map(Some)), 500),
+            (Arc::new(move |_, _| std::fs::File::open(&found).map(Some)), 200),
+            (Arc::new(|_, _| Ok(None)), 404),
+            (Arc::new(move |_, _| std::fs::File::open(missing.join("gone")).map(Some)), 500),
         ];
         std::fs::write(path, &content).unwrap();
         for (checkpoints, expected) in checkpoints {
@@ -175,7 +182,7 @@ mod tests {
     async fn an_unsupported_method_is_refused_with_an_allow_header() {
         let router = router(
             ProverMetrics::default,
-            Arc::new(|_| Ok(None)),
+            Arc::new(|_, _| Ok(None)),
             LocalLedger::new("copies").client(),
             healthy_monitor(),
             Router::new(),

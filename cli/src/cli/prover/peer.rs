@@ -1,15 +1,17 @@
-//! An HTTP client for downloading checkpoints from another prover.
+//! An HTTP client for downloading checkpoints from a prover.
 
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use bytes::Bytes;
 use client::TlsIdentity;
 use futures::future::BoxFuture;
-use futures::{FutureExt, TryFutureExt};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use http_body_util::{BodyExt, Full};
-use hyper::Request;
 use hyper::body::Incoming;
+use hyper::{Request, StatusCode};
 use prover::attester::CheckpointSource;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
@@ -22,6 +24,8 @@ use crate::cli::http::{self, ServerTrust};
 const DOWNLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
+type Download = BoxStream<'static, anyhow::Result<Bytes>>;
+
 /// The response to `GET /v1/prover`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct PeerStatus {
@@ -32,38 +36,54 @@ pub(super) struct PeerStatus {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct PeerProver {
-    pub(super) address: String,
-    pub(super) tls: Option<TlsIdentity>,
+pub(in crate::cli) struct PeerProver {
+    pub(in crate::cli) address: String,
+    pub(in crate::cli) tls: Option<TlsIdentity>,
 }
 
 impl PeerProver {
     pub(super) async fn status(&self) -> anyhow::Result<PeerStatus> {
-        let read = async { http::read_body(self.get("/v1/prover").await?).await };
+        let read = async { http::read_body(self.get("/v1/prover").await?.context("it is not a prover")?).await };
         let body = timeout(STATUS_TIMEOUT, read).await.context("it does not respond")??;
         serde_json::from_slice(&body).context("it is not a prover")
     }
 
-    async fn get(&self, path: &str) -> anyhow::Result<Incoming> {
+    /// Returns the body of a successful response, or `None` if the prover has no such resource.
+    async fn get(&self, path: &str) -> anyhow::Result<Option<Incoming>> {
         let trust = self.tls.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::Prover);
         let (head, body) =
             http::send_streaming(trust, &self.address, Request::get(path).body(Full::default())?).await?.into_parts();
-        if !head.status.is_success() {
+        if !head.status.is_success() && head.status != StatusCode::NOT_FOUND {
             let problem: serde_json::Value = serde_json::from_slice(&http::read_body(body).await?).unwrap_or_default();
             bail!("{}: {:.300}", head.status, problem["detail"].as_str().unwrap_or("it is not a prover"));
         }
-        Ok(body)
+        Ok(head.status.is_success().then_some(body))
+    }
+
+    /// Streams the newest checkpoint before a batch, followed by the prover's signature.
+    pub(in crate::cli) async fn signed_checkpoint(&self, before: u64) -> anyhow::Result<Option<Download>> {
+        self.open_checkpoint(&format!("before={before}&signed"), DOWNLOAD_IDLE_TIMEOUT).await
+    }
+
+    async fn open_checkpoint(&self, query: &str, idle_timeout: Duration) -> anyhow::Result<Option<Download>> {
+        let body = timeout(idle_timeout, self.get(&format!("/v1/replay-copy?{query}")))
+            .await
+            .context("it does not respond")??;
+        let next_piece = move |mut body: Incoming| async move {
+            let frame = timeout(idle_timeout, body.frame()).await.context("it does not respond any more")?;
+            let frame = frame.transpose().context("the download was interrupted")?;
+            Ok(frame.map(|frame| (frame.into_data().unwrap_or_default(), body)))
+        };
+        Ok(body.map(|body| stream::try_unfold(body, next_piece).boxed()))
     }
 
     async fn save_checkpoint(&self, before: u64, path: &Path, idle_timeout: Duration) -> anyhow::Result<()> {
-        let route = format!("/v1/replay-copy?before={before}");
-        let mut body = timeout(idle_timeout, self.get(&route)).await.context("it does not respond")??;
+        let download = self.open_checkpoint(&format!("before={before}"), idle_timeout).await?;
+        let mut download = download.with_context(|| format!("it has no checkpoint before batch {before}"))?;
         let write_error_context = || format!("writing {}", path.display());
         let mut file = tokio::fs::File::create(path).await.with_context(write_error_context)?;
-        while let Some(frame) = timeout(idle_timeout, body.frame()).await.context("it does not respond any more")? {
-            if let Ok(data) = frame.context("the download was interrupted")?.into_data() {
-                file.write_all(&data).await.with_context(write_error_context)?;
-            }
+        while let Some(piece) = download.try_next().await? {
+            file.write_all(&piece).await.with_context(write_error_context)?;
         }
         file.flush().await.with_context(write_error_context)
     }
@@ -88,7 +108,6 @@ mod tests {
     use axum::Router;
     use axum::body::Body;
     use axum::http::Uri;
-    use futures::{StreamExt, stream};
     use service::http::HttpServer;
     use tls::{Authority, Role};
 

@@ -1,14 +1,15 @@
 //! Reports to the nodes whether this prover is healthy, and whether it could recover from the loss of its disk.
-//! `seriatim doctor` reads these reports from the nodes.
+//! `seriatim doctor` reads these reports from the nodes, and the backup process finds the prover through them.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ::node::api::diagnostics::health_details;
 use anyhow::ensure;
-use client::archive::LogArchive;
+use client::archive::{ArchiveContents, LogArchive};
 use client::{Client, Consistency, LedgerApi, TlsIdentity};
 use futures::future::join_all;
 use ledger::Party;
@@ -32,6 +33,9 @@ const RECOVERY_PROBE_DELAY_BOUNDS: (Duration, Duration) = (Duration::from_secs(1
 pub(super) struct ProverStatusReporter {
     pub(super) cluster_name: String,
     pub(super) prover_public_key: Party,
+    pub(super) previous_key: Option<Party>,
+    /// The address on which the prover's HTTP server listens.
+    pub(super) http_address: SocketAddr,
     pub(super) nodes: Vec<(String, Arc<dyn LedgerApi>)>,
     pub(super) ledger_client: Client,
     pub(super) tls: Option<TlsIdentity>,
@@ -62,11 +66,35 @@ impl ProverStatusReporter {
         let health = Some(health_details(&self.health.report(), self.tls.as_ref()));
         let report = &wire::ProverReport { key: canonical_bytes(&self.prover_public_key).into(), health, ..recovery };
         let reports = self.nodes.iter().map(|(address, node)| async move {
-            if let Ok(Err(problem)) = timeout(REPORT_INTERVAL, node.report_prover(report.clone())).await {
+            let send = async {
+                let http_address =
+                    self.http_address_towards(address).await.map(|it| it.to_string()).unwrap_or_default();
+                node.report_prover(wire::ProverReport { http_address, ..report.clone() }).await
+            };
+            if let Ok(Err(problem)) = timeout(REPORT_INTERVAL, send).await {
                 tracing::debug!(address, %problem, "a node did not accept the prover's report");
             }
         });
         join_all(reports).await;
+    }
+
+    /// Returns the address at which a process on the network of `node` reaches the prover's HTTP server.
+    async fn http_address_towards(&self, node: &str) -> Option<SocketAddr> {
+        let listening = self.http_address;
+        if !listening.ip().is_unspecified() {
+            return Some(listening);
+        }
+        let host = node.rsplit("://").next()?.rsplit_once(':')?.0.trim_matches(['[', ']']);
+        // Connecting a UDP socket sends nothing, but selects the local address of the route.
+        let local_ip = |remote| {
+            let socket = UdpSocket::bind((listening.ip(), 0)).ok()?;
+            socket
+                .connect((remote, listening.port()))
+                .and_then(|()| socket.local_addr())
+                .ok()
+                .map(|it| it.ip().to_canonical())
+        };
+        Some((tls::resolve(host).await.ok()?.into_iter().find_map(local_ip)?, listening.port()).into())
     }
 
     async fn recovery_source_probe_loop(&self, recovery: &watch::Sender<wire::ProverReport>) -> Infallible {
@@ -107,17 +135,22 @@ impl ProverStatusReporter {
                 .extend(failed_probes.map(|(address, fault)| format!("peer {address} cannot be used: {fault:#}")));
         }
         let Some(archive) = &self.archive else { return report };
-        match archive
-            .contents()
-            .await
-            .map(|contents| pruned_batches.difference(&contents.restrict_to_cluster_history(coverage).batches))
-        {
+        let status =
+            self.ledger_client.proof_status(Consistency::Local).await.ok().filter(|status| status.required <= 1);
+        let other_keys = status.iter().flat_map(|status| &status.provers).map(|prover| prover.key);
+        let signers: BTreeSet<_> = other_keys.chain([self.prover_public_key]).chain(self.previous_key).collect();
+        let find_missing = |contents: ArchiveContents| {
+            let mut checkpoints = contents.checkpoints_leading_to(pruned_batches.last().unwrap_or(0));
+            let has_checkpoint = checkpoints.any(|checkpoint| signers.contains(&checkpoint.prover));
+            if has_checkpoint { BatchSet::default() } else { pruned_batches.difference(&contents.batches) }
+        };
+        match archive.contents().await.map(|contents| find_missing(contents.restrict_to_cluster_history(coverage))) {
             Ok(missing) if missing.is_empty() => report.can_replay_archive = true,
             // Report an incomplete archive only if no peer is usable. An archive without the earliest batches can still
             // help a lagging prover catch up.
-            Ok(missing) => {
-                report.recovery_problems.extend(peer_keys.is_empty().then(|| format!("the archive lacks {missing}")))
-            }
+            Ok(missing) => report.recovery_problems.extend(
+                peer_keys.is_empty().then(|| format!("the archive lacks {missing}, and has no later checkpoint")),
+            ),
             Err(problem) => report.recovery_problems.push(format!("the archive cannot be read: {}", problem.message)),
         }
         report

@@ -57,8 +57,8 @@ service::settings! {
         /// batch that it needs. The list may include this prover
         #[arg(long, env = "SERIATIM_PEERS", value_name = "HOST:PORT,…")]
         peers: AddressList,
-        /// Backup repository from which this prover replays pruned batches: a directory or a bucket's URL. Read access is
-        /// enough, and the repository need not exist yet
+        /// Backup repository from which this prover gets a checkpoint and pruned batches: a directory or a bucket's
+        /// URL. Read access is enough, and the repository need not exist yet
         #[arg(long, env = "SERIATIM_ARCHIVE", value_name = "REPOSITORY")]
         archive: String,
         /// File with the key of an encrypted archive

@@ -10,18 +10,18 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use checker::Frontier;
 use clap::Args;
-use client::ArchiveAudit;
 use client::archive::LogArchive;
-use client::{AuditFault, AuditOptions, AuditStart, Client, Consistency};
+use client::{ArchiveAudit, AuditEnd, AuditFault, AuditOptions, AuditStart, Client, Consistency};
 use futures::StreamExt;
 use ledger::ClusterId;
 use ledger::batch::BatchRecord;
+use ledger::coverage::ProofCoverage;
 use proto::ProblemKind;
 use tokio::time::timeout;
 
 use super::supply::compute_supplies;
 use super::trust::{TrustArguments, TrustContext};
-use crate::cli::backups::simplify_archive_error;
+use crate::cli::backups::{ArchiveSource, simplify_archive_error};
 use crate::cli::endpoints::Endpoints;
 use crate::cli::evidence::{EvidenceWriter, save_checkpoint, start_replay};
 use crate::cli::progress;
@@ -52,11 +52,11 @@ Examples:
   seriatim verify ledger --trust trust.toml --replay-copy today.copy --resume \\
       --save-replay tomorrow.copy
 
-By default, the replay starts at the first batch. If the ledger has pruned it, add --archive (see
-docs/runbooks/archive.md). Without an archive, start from a checkpoint, either your own or any
-prover's (`curl -f -o replay.copy http://prover:7680/v1/replay-copy`; TLS needs https and --cacert).
-Attestations cover only the parts of the checkpoint that later batches use. The rest is not
-verified, and without provers none of the checkpoint is verified.
+By default, the replay starts at the first batch. If the ledger has pruned it, add --archive, which
+needs no running node (see docs/runbooks/archive.md). Without an archive, start from a checkpoint,
+either your own or any prover's (`curl -f -o replay.copy http://prover:7680/v1/replay-copy`; TLS
+needs https and --cacert). Attestations cover only the parts of the checkpoint that later batches
+use. The rest is not verified, and without provers none of the checkpoint is verified.
 
 Exit codes: 0 all checks passed, 1 a check failed or could not be run.")]
 pub(crate) struct VerifyLedgerArguments {
@@ -112,16 +112,38 @@ pub(super) async fn run(arguments: VerifyLedgerArguments) -> anyhow::Result<Exit
 impl VerifyLedgerArguments {
     async fn audit(&self) -> anyhow::Result<AuditSummary> {
         let mut trust_context = self.trust.load()?;
-        let archive = self.archive.source.open().await?;
-        let client = self.client(trust_context.cluster()).await?.with_archive(archive.clone());
-        let (saved, start) = match self.archive.load_saved_audit(trust_context.cluster())? {
-            Some((saved, replay)) => (Some(saved), replay),
-            None => (None, start_replay(self.replay_copy.as_deref(), trust_context.cluster())?),
+        let (cluster, mut source) = (trust_context.cluster(), self.archive.source.open().await?);
+        let client = match &mut source {
+            Some(source) => {
+                source.connect(self.archive.offline, self.client(cluster)).await.map(|()| source.nodes().cloned())?
+            }
+            None => Some(self.client(cluster).await?),
+        };
+        let archive = source.as_ref().map(ArchiveSource::log_archive);
+        let saved_audit = self.archive.load_saved_audit(cluster)?;
+        let (update, offline_head) = match (&client, &source) {
+            (Some(client), _) => (trust_context.update_trust_file(client).await?, None),
+            (None, Some(source)) => {
+                (None, Some(trust_context.update_from_archive(source).await.map_err(simplify_archive_error)?))
+            }
+            (None, None) => (None, None),
+        };
+        let end = client
+            .as_ref()
+            .map(AuditEnd::Nodes)
+            .or(offline_head.as_ref().map(AuditEnd::Head))
+            .context("no node responds")?;
+        let (saved, start) = match (saved_audit, source.as_ref().zip(self.from).filter(|_| self.replay_copy.is_none()))
+        {
+            (Some((saved, replay)), _) => (Some(saved), replay),
+            (None, Some((source, from))) => {
+                (None, source.start_replay_before(from, cluster, |key| trust_context.is_trusted_prover(key)).await?)
+            }
+            (None, None) => (None, start_replay(self.replay_copy.as_deref(), cluster)?),
         };
         let start_batch = saved.as_ref().map_or(start.frontier().batch, |saved| saved.start_batch);
-        let update = trust_context.update_trust_file(&client).await?;
-        let options = self.audit_options(&trust_context, start_batch, &client).await?;
-        check_checkpoint(&client, archive.as_deref(), start.frontier()).await?;
+        let options = self.audit_options(&trust_context, start_batch, end).await?;
+        check_checkpoint(client.as_ref(), archive.as_deref(), start.frontier()).await?;
 
         let mut file = self.save_evidence.as_deref().map(EvidenceWriter::create).transpose()?;
         let (progress, mut write_result, reached_batch) =
@@ -132,7 +154,7 @@ impl VerifyLedgerArguments {
                 write_result = file.write(record);
             }
         };
-        let trust = trust_context.file().map(client::trust::TrustFile::trust);
+        let trust = trust_context.trust();
         let (report, archive) = if let Some(archive) = &archive {
             saved.iter().try_for_each(|saved| saved.require_valid_for(&options))?;
             let last = options.last_batch.or(trust.map(|trust| trust.newest().head.batch));
@@ -141,17 +163,17 @@ impl VerifyLedgerArguments {
                 "the saved audit has reached batch {reached_batch}, which is after the last batch to audit. If the ledger was restored, name a new --progress-file"
             );
             let saved_progress = saved.unwrap_or_default().progress;
-            let audit = ArchiveAudit::begin(&client, &**archive, trust, &options, (start, saved_progress))
+            let audit = ArchiveAudit::begin(end, &**archive, trust, &options, (start, saved_progress))
                 .await
                 .map_err(|problem| simplify_archive_error(problem.into()))?;
             let (report, findings) =
                 self.archive.run_audit(audit, SavedAudit::new(start_batch, &options), on_record).await?;
             (report, Some(findings))
         } else {
-            let checkpoint_batch = start.frontier().batch;
+            let (client, checkpoint_batch) = (client.as_ref().context("no node responds")?, start.frontier().batch);
             let start = if self.resume { AuditStart::Resume(start) } else { AuditStart::Copy(start) };
             let audit_result = match trust {
-                Some(trust) => trust.audit(&client, &options, start, on_record).await,
+                Some(trust) => trust.audit(client, &options, start, on_record).await,
                 None => client.audit_report(&options, start, on_record).await,
             };
             (audit_result.map_err(|fault| with_pruning_advice(fault, checkpoint_batch))?, None)
@@ -160,11 +182,15 @@ impl VerifyLedgerArguments {
         write_result.and_then(|()| file.map_or(Ok(()), EvidenceWriter::finish)).context("writing the evidence")?;
 
         let supplies = if report.audit.signed {
-            compute_supplies(&report.replay, &client, &options.nodes).await
+            compute_supplies(&report.replay, client.as_ref(), &options.nodes).await
         } else {
             Vec::new()
         };
-        let record = CoverageFindings { archive, coverage: client.proof_coverage(Consistency::Local).await? };
+        let coverage = match &client {
+            Some(client) => client.proof_coverage(Consistency::Local).await?,
+            None => ProofCoverage::default(),
+        };
+        let record = CoverageFindings { archive, coverage, offline_head };
         Ok(AuditSummary::new(trust_context, update, options, start_batch, report, supplies, record))
     }
 
@@ -189,13 +215,16 @@ impl VerifyLedgerArguments {
         &self,
         trusted: &TrustContext,
         start_batch: u64,
-        client: &Client,
+        end: AuditEnd<'_>,
     ) -> anyhow::Result<AuditOptions> {
         let first_batch = self.from.unwrap_or(start_batch + 1);
-        let mut options = trusted.audit_options(client, first_batch).await?;
+        let mut options = trusted.audit_options(end, first_batch).await?;
         if self.to.is_some() {
             options.last_batch = self.to;
-        } else if !trusted.has_file() && !options.provers.is_empty() {
+        } else if let AuditEnd::Nodes(client) = end
+            && !trusted.has_file()
+            && !options.provers.is_empty()
+        {
             let last_reported_batch =
                 client.proof_status(Consistency::Linearizable).await?.spoken_of(&options.provers, options.required);
             options.last_batch = Some(last_reported_batch).filter(|batch| *batch >= first_batch);
@@ -207,11 +236,15 @@ impl VerifyLedgerArguments {
 /// Checks that a replay checkpoint belongs to this ledger's history, because replaying from a different history would
 /// make a correct ledger look faulty. If the checkpoint's batch cannot be fetched, the check is skipped, and the replay
 /// reports the problem.
-async fn check_checkpoint(client: &Client, archive: Option<&dyn LogArchive>, end: &Frontier) -> anyhow::Result<()> {
+async fn check_checkpoint(
+    client: Option<&Client>,
+    archive: Option<&dyn LogArchive>,
+    end: &Frontier,
+) -> anyhow::Result<()> {
     if end.batch == 0 {
         return Ok(());
     }
-    let from_node = async { client.evidence(end.batch).await.ok()?.next().await?.ok() };
+    let from_node = async { client?.evidence(end.batch).await.ok()?.next().await?.ok() };
     let record = match (timeout(CHECKPOINT_BATCH_TIMEOUT, from_node).await.ok().flatten(), archive) {
         (None, Some(archive)) => archive.read_batches_from(end.batch).await?.into_iter().next(),
         (from_node, _) => from_node,

@@ -27,7 +27,11 @@ enum AssetDecimals {
     Unknown,
 }
 
-pub(super) async fn compute_supplies(replay: &Replay, client: &Client, nodes: &TrustedNodes) -> Vec<AssetSupply> {
+pub(super) async fn compute_supplies(
+    replay: &Replay,
+    client: Option<&Client>,
+    nodes: &TrustedNodes,
+) -> Vec<AssetSupply> {
     let mut sums: BTreeMap<AssetType, Total> = BTreeMap::new();
     for (asset, quantity) in replay.live_contracts().filter_map(|contract| contract.value()) {
         sums.entry(asset).or_default().add(quantity);
@@ -42,7 +46,8 @@ pub(super) async fn compute_supplies(replay: &Replay, client: &Client, nodes: &T
     supplies
 }
 
-async fn fetch_decimals(asset: &AssetType, client: &Client, nodes: &TrustedNodes) -> AssetDecimals {
+async fn fetch_decimals(asset: &AssetType, client: Option<&Client>, nodes: &TrustedNodes) -> AssetDecimals {
+    let Some(client) = client else { return AssetDecimals::Unknown };
     match client.signed_description(asset).await {
         Ok(None) => AssetDecimals::Unknown,
         Ok(Some(signed)) if (signed.first.cluster, signed.first.description.asset) == (nodes.cluster, *asset) => {

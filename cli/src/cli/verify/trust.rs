@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use checker::Attestation;
 use clap::Args;
-use client::trust::{Acceptance, HeadComparison, TrustFile, TrustUpdate, TrustedProvers};
-use client::{AuditOptions, Client, TrustedNodes, quoted_text};
+use client::trust::{Acceptance, HeadComparison, Trust, TrustFile, TrustUpdate, TrustedProvers};
+use client::{AuditEnd, AuditOptions, Client, TrustedNodes, quoted_text};
 use ledger::{ClusterId, Head, Party, SignedHead};
 use serde_json::Value;
 
+use crate::cli::backups::ArchiveSource;
 use crate::cli::trust::{check_ledger_name, with_waiting_notice};
 
 /// The environment variable that names the trust file. Keys given as flags override the variable, so it is read here
@@ -70,6 +71,8 @@ pub(super) struct TrustArguments {
 #[derive(Debug)]
 pub(super) struct TrustContext {
     source: TrustSource,
+    /// The trust file's content as updated from an archive. It is not saved, because the ledger may have moved on.
+    archive_trust: Option<Box<Trust>>,
     /// The number of node signatures required on the command line. It can raise the trust source's threshold, but
     /// cannot lower it.
     required_node_signature_count: usize,
@@ -122,6 +125,7 @@ impl TrustArguments {
         let (nodes_required, provers_required) = (require.unwrap_or(0), self.require_provers.unwrap_or(0));
         Ok(TrustContext {
             source,
+            archive_trust: None,
             required_node_signature_count: nodes_required,
             required_prover_count: provers_required,
             assumptions,
@@ -150,27 +154,85 @@ impl TrustContext {
         if let TrustSource::File(file) = &self.source { Some(file) } else { None }
     }
 
+    /// The trusted keys and heads, if a trust file was given.
+    pub(super) fn trust(&self) -> Option<&Trust> {
+        self.archive_trust.as_deref().or(self.file().map(TrustFile::trust))
+    }
+
+    pub(super) fn is_trusted_prover(&self, key: &Party) -> bool {
+        match &self.source {
+            TrustSource::File(_) => self.trust().is_some_and(|trust| trust.keys().provers.keys.contains(key)),
+            TrustSource::Flags { provers, .. } => provers.keys.contains(key),
+        }
+    }
+
+    /// Follows the archive's signed head and key changes, and returns the newest signed head that the archive's log
+    /// reaches.
+    pub(super) async fn update_from_archive(&mut self, source: &ArchiveSource) -> anyhow::Result<SignedHead> {
+        let signed = source.signed_head(1).await?;
+        self.assumptions.add(format!(
+            "that no restore has undone batch {} (checking this requires a running node)",
+            signed.head.batch
+        ));
+        let Some(known) = self.file().map(TrustFile::trust) else { return Ok(signed) };
+        let trust =
+            known.updated_from_archive(&*source.archive, &signed, source.archive.signed_changes().await?).await?;
+        if trust.fingerprint() != known.fingerprint() {
+            self.assume_intended_changes(&trust);
+        }
+        let (newest, is_archived) =
+            (trust.newest().clone(), source.contents().await?.batches.contains(trust.newest().head.batch));
+        self.archive_trust = Some(Box::new(trust));
+        if is_archived {
+            return Ok(newest);
+        }
+        let (known, archived) = (newest.head.batch, signed.head.batch);
+        eprintln!(
+            "warning: the trust file has seen batch {known}, but the archive's newest signed head is of batch {archived}"
+        );
+        self.assumptions.add(format!(
+            "that batch {known} of the trust file continues this history (the archive does not have it)"
+        ));
+        Ok(signed)
+    }
+
+    fn assume_intended_changes(&mut self, trust: &Trust) {
+        self.assumptions.add(format!(
+            "that the governors intended the signed changes that led to the fingerprint {}",
+            trust.fingerprint()
+        ));
+    }
+
     /// Updates the trust file, if there is one.
     pub(super) async fn update_trust_file(&mut self, client: &Client) -> anyhow::Result<Option<TrustUpdate>> {
         let TrustSource::File(file) = &mut self.source else { return Ok(None) };
         let previous_fingerprint = file.trust().fingerprint();
         let update = with_waiting_notice(file.update(client, Acceptance::default())).await?;
-        if file.trust().fingerprint() != previous_fingerprint {
-            self.assumptions.add(format!(
-                "that the governors intended the signed changes that led to the fingerprint {}",
-                file.trust().fingerprint()
-            ));
-        }
         if !file.is_saved() {
             eprintln!("The trust file is read-only, so the newest head was not saved");
+        }
+        if let Some(trust) = Some(file.trust().clone()).filter(|trust| trust.fingerprint() != previous_fingerprint) {
+            self.assume_intended_changes(&trust);
         }
         Ok(Some(update))
     }
 
     /// Returns the trusted keys and thresholds for an audit that starts at `first_batch`.
-    pub(super) async fn audit_options(&self, client: &Client, first_batch: u64) -> anyhow::Result<AuditOptions> {
+    pub(super) async fn audit_options(&self, end: AuditEnd<'_>, first_batch: u64) -> anyhow::Result<AuditOptions> {
         let mut options = match &self.source {
-            TrustSource::File(file) => file.trust().audit_options(client, first_batch).await?,
+            TrustSource::File(file) => {
+                let trust = self.archive_trust.as_deref().unwrap_or(file.trust());
+                match end {
+                    AuditEnd::Nodes(client) => trust.audit_options(client, first_batch).await?,
+                    AuditEnd::Head(signed) => AuditOptions {
+                        nodes: trust.nodes_for(signed)?,
+                        provers: trust.all_provers(),
+                        required: 0,
+                        first_batch,
+                        last_batch: None,
+                    },
+                }
+            }
             TrustSource::Flags { nodes, provers, .. } => AuditOptions {
                 nodes: nodes.clone(),
                 provers: provers.keys.clone(),

@@ -1,6 +1,7 @@
 //! Tests the archive runbook. The history must survive pruning, a backup outage, the loss of every disk and a restore.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
@@ -17,7 +18,7 @@ const AUDIT_COMMAND: &str = "seriatim verify ledger --trust trust.toml --archive
 
 async fn new_runner() -> RunbookRunner {
     let mut runner = RunbookRunner::new(PAGE);
-    for name in ["backup.key", "trust.toml", "audit.progress", "proof.json", "receipt.json"] {
+    for name in ["backup.key", "trust.toml", "audit.progress", "proof.json", "receipt.json", "smt-files"] {
         runner.replacements.push((name, runner.path_string(name)));
     }
     let http = runner.hosts[&'v'].http_address.clone();
@@ -93,8 +94,33 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     runner.run_ok("seriatim backups find /backups/venue TRANSACTION-ID --key-file backup.key --receipt receipt.json --offline").await;
     runner.run_ok("seriatim verify receipt receipt.json --trust trust.toml").await;
 
+    verify_without_nodes(&mut runner, first, last).await;
     restore_and_audit(&mut runner, restored_batch, last).await;
     runner.assert_all_ran();
+}
+
+/// Audits an archive that ends at batch `last`, and exports the proof of `batch`.
+async fn verify_without_nodes(runner: &mut RunbookRunner, batch: u64, last: u64) {
+    let audit = "seriatim verify ledger --trust trust.toml --archive /backups/venue --key-file backup.key --offline";
+    let audited = runner.run_ok(audit).await;
+    assert!(
+        audited.starts_with("verified") && audited.contains(&format!("signed head of batch {last} ")),
+        "{audited}"
+    );
+    runner.replacements.push(("BATCH", batch.to_string()));
+    runner
+        .run_ok(
+            "seriatim proof show BATCH --archive /backups/venue --key-file backup.key --smt-lib smt-files --offline",
+        )
+        .await;
+    let show = format!("proof show {batch} --archive backups/venue --key-file backup.key --smt-lib again --offline");
+    let shown = runner.exec_json('a', &show).await;
+    assert_eq!(shown["offline_head"]["batch"], last);
+    for name in [format!("batch-{batch}.smt2"), format!("facts-{batch}.smt2")] {
+        let [exported, again] =
+            ["smt-files", "again"].map(|it| fs::read_to_string(runner.path(it).join(&name)).unwrap());
+        assert!(exported == again && exported.contains(shown["evidence"].as_str().unwrap()), "{exported}");
+    }
 }
 
 /// Restores the ledger up to `restored_batch`, although the archive continues up to `last`, and audits the result.
@@ -177,6 +203,95 @@ async fn batches_that_survive_only_in_a_snapshot_are_archived_and_outlast_it() {
     eventually(has_expired).await;
     let audited = runner.exec_json('a', audit).await;
     assert_eq!(audited["attested_batches"], audited["last_batch"], "{audited}");
+}
+
+/// Returns the files in a directory of a repository, in order.
+fn objects(runner: &RunbookRunner, directory: &str) -> Vec<PathBuf> {
+    let mut files: Vec<_> = fs::read_dir(runner.path(directory)).unwrap().map(|file| file.unwrap().path()).collect();
+    files.sort();
+    files
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_archive_lets_the_nodes_prune_until_it_is_moved() {
+    let runner = new_runner().await;
+    let _node = runner.start_pruning_ledger().await;
+    runner.exec_ok('a', "admin prune-unarchived deny").await;
+    // Columns: the options of a run, and whether it confirms the newest batch.
+    for (options, confirms) in [
+        ("first", false),
+        ("first", true),
+        ("second", false),
+        ("second", false),
+        ("second --continue-from first", true),
+        ("first", false),
+        ("third --accept-lost archive", true),
+        ("second", false),
+    ] {
+        let newest = runner.commit_expiring_transaction('a').await;
+        runner.exec_ok('a', &format!("backups run {options} --once --keep-log forever")).await;
+        assert_eq!(runner.status('a').await["archived_batch"].as_u64() >= Some(newest), confirms, "{options}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shorter_log_retention_applies_only_after_its_confirmation() {
+    let runner = new_runner().await;
+    let _node = runner.start_pruning_ledger().await;
+    for (options, expected_days) in [("2days", 2), ("1day", 2), ("3days", 3), ("1day --accept-lost old-batches", 1)] {
+        runner.exec_ok('a', &format!("backups run venue --once --keep-log {options}")).await;
+        assert_eq!(runner.exec_json('a', "backups list venue").await["log"]["keep_ms"], expected_days * 86_400_000_u64);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_is_repaired_from_a_snapshot_or_else_survived_with_a_stored_checkpoint() {
+    let runner = new_runner().await;
+    let (_node, prover) = (runner.start_pruning_ledger().await, runner.spawn_fresh_prover('a', ""));
+    runner.exec_ok('a', "trust init --trust trust.toml").await;
+    let first = runner.commit_expiring_transaction('a').await;
+    let run = [
+        "backups",
+        "run",
+        &runner.path_string("venue"),
+        "--keep-log",
+        "forever",
+        "--endpoint",
+        runner.grpc_address('a'),
+    ];
+    let start_backups = || runner.start_process("backups", run.map(str::to_owned).into());
+    let backups = start_backups().await;
+    let status = runner.commit_until('a', |status| has_pruned(status, first + 5)).await;
+    backups.stop().await;
+
+    // The first object's batches are also in the first snapshot.
+    let oldest = objects(&runner, "venue/log").remove(0);
+    let mut content = fs::read(&oldest).unwrap();
+    content[100] ^= 1;
+    fs::write(&oldest, &content).unwrap();
+    let audit = "verify ledger --trust trust.toml --archive venue";
+    assert!(!runner.try_exec('a', audit).await.status.success());
+    let backups = start_backups().await;
+    eventually(|| async { runner.try_exec('a', audit).await.status.success().then_some(()) }).await;
+    backups.stop().await;
+
+    // This run stores a recent checkpoint. The batches after the first snapshot are in no other snapshot.
+    runner.exec_ok('a', "backups run venue --once").await;
+    let earliest = status["earliest_batch"].as_u64().unwrap();
+    let last_batch = |file: &PathBuf| file.to_str().unwrap().rsplit('-').next().unwrap().parse::<u64>().unwrap();
+    objects(&runner, "venue/log")
+        .iter()
+        .filter(|it| last_batch(it) < earliest)
+        .for_each(|it| fs::remove_file(it).unwrap());
+    drop(prover);
+    let _prover = runner.spawn_fresh_prover('a', &format!(" --archive {}", runner.path_string("venue")));
+    let newest = runner.commit_expiring_transaction('a').await;
+    runner.wait_for_batch('a', "/proofs/attested_batch", newest).await;
+    runner.exec_ok('a', "backups run venue --once").await;
+    assert_ne!(runner.exec_json('a', "backups list venue").await["log"]["missing"], json!([]));
+    assert!(!runner.try_exec('a', audit).await.status.success());
+    let audited = runner.exec_json('a', &format!("{audit} --from {newest}")).await;
+    assert!(audited["begins_behind"].as_u64() > Some(0), "{audited}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

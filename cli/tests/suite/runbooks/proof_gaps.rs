@@ -17,7 +17,10 @@ async fn a_proof_gap_blocks_attestation_until_acknowledged_and_stays_listed() {
     let node_key = runner.status('a').await["members"][0]["key"].as_str().unwrap().to_owned();
     let replay = format!("verify ledger --cluster venue --node-key {node_key}");
     runner.commit_until('a', |status| status["earliest_batch"].as_u64() > Some(last)).await;
-    runner.exec_ok('a', "backups run archive --once --keep-log forever").await;
+    // The second run makes the repository the archive.
+    for _ in 0..2 {
+        runner.exec_ok('a', "backups run archive --once --keep-log forever").await;
+    }
     runner.exec_ok('a', "admin prune-unattested deny").await;
     let end = runner.status('a').await["earliest_evidence_batch"].as_u64().unwrap() - 1;
     assert!(end >= last);

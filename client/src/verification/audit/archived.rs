@@ -1,4 +1,5 @@
-//! Audits a ledger from its archive, and fetches any batches that are missing from the archive from the nodes.
+//! Audits a ledger from its archive, and fetches any batches that are missing from the archive from the nodes, if any
+//! are running.
 //!
 //! The audit works in segments (ranges of consecutive batches). It replays a segment, checks the segment's
 //! attestations, and then retains only totals. Memory use therefore does not grow with the history, and progress can be
@@ -9,18 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use borsh::{BorshDeserialize, BorshSerialize};
 use checker::Replay;
 use checker::attestation::{BATCHES_PER_ATTESTATION_MAX, ProofStatistics};
-use ledger::Party;
 use ledger::batch::BatchRecord;
 use ledger::coverage::{BatchSet, ProofCoverage};
+use ledger::{Party, SignedHead};
 use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
 use seams::saturating;
 
 use super::attestations::{AttestationResults, ReplayedHistory, check_attestations};
-use super::evidence::EvidenceReader;
+use super::evidence::{EvidenceReader, replay_archived};
 use super::{Audit, AuditFault, AuditOptions, AuditReport, DismissedProvers, ProverRemoval, Replayed, UnprovedVerdict};
-use crate::connection::archive::{ArchiveContents, ArchivedRestore, LogArchive};
+use crate::connection::archive::{ArchiveContents, ArchivedRestore, LogArchive, consistency};
 use crate::connection::client::{Client, Numbered};
 use crate::verification::trust::Trust;
 
@@ -84,6 +85,15 @@ impl AuditProgress {
     }
 }
 
+/// Where an archive audit gets the end of the history.
+#[derive(Debug, Clone, Copy)]
+pub enum AuditEnd<'a> {
+    /// The running nodes supply the newest batches and the signed head.
+    Nodes(&'a Client),
+    /// No node is contacted, and the audit ends at this head.
+    Head(&'a SignedHead),
+}
+
 /// A resumable audit that replays a ledger from its archive, one range of batches at a time.
 #[expect(missing_debug_implementations, reason = "it holds open streams")]
 pub struct ArchiveAudit<'a> {
@@ -93,13 +103,14 @@ pub struct ArchiveAudit<'a> {
     pub progress: AuditProgress,
     /// The number of the last batch to audit.
     pub last_batch: u64,
-    client: &'a Client,
+    end: AuditEnd<'a>,
     archive: &'a dyn LogArchive,
     trust: Option<&'a Trust>,
     options: &'a AuditOptions,
     proof_coverage: ProofCoverage,
     archive_contents: ArchiveContents,
-    reader: EvidenceReader<'a>,
+    /// Reads the batches that the archive lacks. `None` if no node is used.
+    reader: Option<EvidenceReader<'a>>,
     /// The replay results of the most recently audited range of batches. Up to `BATCHES_PER_ATTESTATION_MAX` earlier
     /// batches are included, because an attestation may start before that range.
     recent_batches: BTreeMap<u64, Replayed>,
@@ -115,13 +126,16 @@ impl<'a> ArchiveAudit<'a> {
     /// # Errors
     /// If the archive or the nodes cannot be read, or a required batch is available from neither.
     pub async fn begin(
-        client: &'a Client,
+        end: AuditEnd<'a>,
         archive: &'a dyn LogArchive,
         trust: Option<&'a Trust>,
         options: &'a AuditOptions,
         (replay, progress): (Replay, AuditProgress),
     ) -> Result<Self, Problem> {
-        let newest = client.head_to_audit(trust, options).await?.batch;
+        let (client, newest) = match end {
+            AuditEnd::Nodes(client) => (Some(client), client.head_to_audit(trust, options).await?.batch),
+            AuditEnd::Head(signed) => (None, signed.head.batch),
+        };
         let (reached, last_batch) = (replay.frontier().batch, options.last_batch.unwrap_or(newest));
         let first_audited_batch = (reached + 1).saturating_sub(progress.batch_count);
         if !(reached..=newest).contains(&last_batch)
@@ -129,31 +143,43 @@ impl<'a> ArchiveAudit<'a> {
         {
             return Err(super::invalid_range_error(options.first_batch..=last_batch, reached + 1, newest));
         }
-        let coverage = client.proof_coverage(Consistency::Linearizable).await?;
+        let coverage = match client {
+            Some(client) => client.proof_coverage(Consistency::Linearizable).await?,
+            None => ProofCoverage { earliest_batch_with_evidence: u64::MAX, ..ProofCoverage::default() },
+        };
         let contents = archive.contents().await?.restrict_to_cluster_history(&coverage);
         let missing = BatchSet::from(reached + 1..=last_batch).difference(&contents.batches);
         let unavailable_batches = missing.difference(&(coverage.earliest_batch_with_evidence..=u64::MAX).into());
         if !unavailable_batches.is_empty() {
+            let cause = match client {
+                Some(_) => format!("the nodes have pruned {unavailable_batches}, which the archive does not have"),
+                None => format!("the archive does not have {unavailable_batches}"),
+            };
             let message = format!(
-                "the nodes have pruned {unavailable_batches}, which the archive does not have. `seriatim backups run --keep-log` copies them if a \
-                 snapshot has them. Otherwise, start from a checkpoint. See docs/runbooks/archive.md"
+                "{cause}. `seriatim backups run --keep-log` copies them if a snapshot has them. Otherwise, start from a \
+                 checkpoint, with --from or --replay-copy. See docs/runbooks/archive.md"
             );
             return Err(Problem::new(ProblemKind::PositionUnavailable, message));
         }
         let has_gap = missing.first().is_some_and(|batch| Some(batch) < contents.batches.last());
-        let unarchived_attestations =
-            client.attestations(if has_gap { 1 } else { contents.last_attestation_number + 1 }).await?;
+        let (unarchived_attestations, current_provers) = match client {
+            Some(client) => (
+                client.attestations(if has_gap { 1 } else { contents.last_attestation_number + 1 }).await?,
+                client.current_provers(trust, options).await,
+            ),
+            None => (Vec::new(), trust.map(|trust| (trust.keys().provers.keys.clone(), ProverRemoval::TrustFile))),
+        };
         Ok(Self {
             // Read the archive's contents again, because attestations may have been archived and then pruned from the
             // nodes since the first read.
             archive_contents: archive.contents().await?.restrict_to_cluster_history(&coverage),
-            current_provers: client.current_provers(trust, options).await,
-            reader: EvidenceReader::new(client, options.nodes.keys.len()),
+            current_provers,
+            reader: client.map(|client| EvidenceReader::new(client, options.nodes.keys.len())),
             recent_batches: BTreeMap::new(),
             replay,
             progress,
             last_batch,
-            client,
+            end,
             archive,
             trust,
             options,
@@ -202,15 +228,24 @@ impl<'a> ArchiveAudit<'a> {
             progress.transaction_count += replayed.transactions;
             progress.configuration_changes.extend(record.change.is_some().then(|| record.clone()));
         };
-        if archived_records.is_empty() {
-            reader
-                .replay_up_to(self.last_batch.min(first_batch + UNARCHIVED_BATCHES_PER_FETCH), replay, &mut on_accepted)
-                .await?;
-        } else {
-            reader.replay_archived(&archived_records, replay, &mut on_accepted)?;
-        }
-        progress.signature_count += std::mem::take(&mut reader.verified_signature_count);
-        progress.confirmed_seen_head_count += std::mem::take(&mut reader.confirmed_seen_head_count);
+        let (signatures, confirmed_seen_heads) = match reader {
+            _ if !archived_records.is_empty() => replay_archived(&archived_records, replay, &mut on_accepted)?,
+            Some(reader) => {
+                let last_batch = self.last_batch.min(first_batch + UNARCHIVED_BATCHES_PER_FETCH);
+                reader.replay_up_to(last_batch, replay, &mut on_accepted).await?;
+                (
+                    std::mem::take(&mut reader.verified_signature_count),
+                    std::mem::take(&mut reader.confirmed_seen_head_count),
+                )
+            }
+            None => {
+                let message =
+                    format!("batch {first_batch} has disappeared from the archive. See docs/runbooks/archive.md");
+                return Err(Problem::new(ProblemKind::PositionUnavailable, message).into());
+            }
+        };
+        progress.signature_count += signatures;
+        progress.confirmed_seen_head_count += confirmed_seen_heads;
         let found = self.check_segment_attestations(first_batch).await?;
         self.progress.add_attestation_results(found);
         Ok(true)
@@ -258,15 +293,16 @@ impl<'a> ArchiveAudit<'a> {
     /// If no node provides a head.
     pub async fn finish(self) -> Result<AuditReport, Problem> {
         let Self { mut progress, replay, trust, .. } = self;
-        let head = self
-            .client
-            .find_head_covering_frontier(
-                self.options,
-                trust.map(Trust::newest),
-                replay.frontier(),
-                &mut progress.problems,
-            )
-            .await?;
+        let (end, problems) = (replay.frontier(), &mut progress.problems);
+        let head = match self.end {
+            AuditEnd::Nodes(client) => {
+                client.find_head_covering_frontier(self.options, trust.map(Trust::newest), end, problems).await?
+            }
+            AuditEnd::Head(signed) => {
+                let proof = consistency((end.next, signed.head.size), self.archive, None);
+                super::head_covers_frontier(self.options, signed, end, proof, problems).await?.then(|| signed.clone())
+            }
+        };
         let mut report = AuditReport {
             audit: Audit {
                 batches: progress.batch_count,
@@ -286,7 +322,7 @@ impl<'a> ArchiveAudit<'a> {
             head,
             signatures: progress.signature_count,
             batches_attested_with_signatures: progress.batch_count_with_attested_signatures,
-            lies: self.reader.false_responses,
+            lies: self.reader.map(|reader| reader.false_responses).unwrap_or_default(),
             superseded: progress.superseded_verdicts,
             unresolved: progress.unresolved_verdicts,
             client_ordered_transactions: progress.confirmed_seen_head_count,

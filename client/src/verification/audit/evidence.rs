@@ -154,27 +154,6 @@ impl<'a> EvidenceReader<'a> {
         Ok(())
     }
 
-    /// Replays batches from an archive. They cannot be cross-checked with a second node.
-    pub(super) fn replay_archived(
-        &mut self,
-        records: &[BatchRecord],
-        replay: &mut Replay,
-        on_accepted: &mut impl FnMut(&BatchRecord, Replayed),
-    ) -> Result<(), AuditFault> {
-        let mut bytes = 0;
-        let ends_group = |record: &BatchRecord| {
-            bytes =
-                unpacked_bytes(&record.bundle).saturating_add(if bytes < BATCH_GROUP_BYTES_MAX { bytes } else { 0 });
-            bytes >= BATCH_GROUP_BYTES_MAX
-        };
-        for group in records.split_inclusive(ends_group) {
-            for (record, screened) in group.iter().zip(precheck_batches(group)) {
-                on_accepted(record, self.replay_batch(record, screened, replay, BatchRollbackMode::Never)?);
-            }
-        }
-        Ok(())
-    }
-
     async fn next_record(
         &mut self,
         evidence: &mut BoxStream<'static, Result<BatchRecord, Problem>>,
@@ -371,6 +350,30 @@ impl<'a> EvidenceReader<'a> {
             .collect::<Vec<_>>()
             .join(" and ")
     }
+}
+
+/// Replays batches from an archive, which cannot be cross-checked with a second node. Returns the number of signatures,
+/// and the number of transactions whose signed head matches the log.
+pub(super) fn replay_archived(
+    records: &[BatchRecord],
+    replay: &mut Replay,
+    on_accepted: &mut impl FnMut(&BatchRecord, Replayed),
+) -> Result<(u64, u64), AuditFault> {
+    let (mut bytes, mut signatures, mut confirmed_seen_heads) = (0, 0, 0);
+    let ends_group = |record: &BatchRecord| {
+        bytes = unpacked_bytes(&record.bundle).saturating_add(if bytes < BATCH_GROUP_BYTES_MAX { bytes } else { 0 });
+        bytes >= BATCH_GROUP_BYTES_MAX
+    };
+    for group in records.split_inclusive(ends_group) {
+        for (record, screened) in group.iter().zip(precheck_batches(group)) {
+            signatures += screened.as_ref().map_or(0, |it| it.verified_signature_count().unwrap_or_default());
+            let (replayed, client_ordered) =
+                replay_prechecked_batch(record, screened, replay, BatchRollbackMode::Never)?;
+            confirmed_seen_heads += client_ordered;
+            on_accepted(record, replayed);
+        }
+    }
+    Ok((signatures, confirmed_seen_heads))
 }
 
 fn most_served_versions(versions: &[ServedBatch]) -> impl Iterator<Item = &ServedBatch> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{FuturesOrdered, FuturesUnordered};
-use ledger::governance::Quorum;
+use ledger::governance::{Quorum, SignedChange};
 use ledger::merkle::verify_consistency;
 use ledger::{Head, SignedHead};
 use proto::convert::Consistency;
@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::follow::{ApprovedRestoreAndRetention, GovernedChangeChain, ReportedKeys};
 use super::history::heads_contradict;
 use super::{Fingerprint, HeadConflict, HeadConflictKind, LedgerKeys, Trust, TrustFault};
+use crate::connection::archive::{self, LogArchive};
 use crate::connection::client::Client;
 
 /// The deadline of each call to a node.
@@ -92,6 +93,13 @@ enum HeadConsistency {
     Proved,
     Pruned,
     Conflict(HeadConflictKind),
+}
+
+/// Where consistency proofs come from.
+#[derive(Clone, Copy)]
+enum ProofSource<'a> {
+    Nodes(&'a Client),
+    Archive(&'a dyn LogArchive),
 }
 
 /// The trust state that results from one node's responses, with an accompanying value such as the update summary.
@@ -196,7 +204,8 @@ impl Trust {
             let current = if discontinuities.restored_head.is_some() { &next } else { self };
             current.ensure_head_not_discarded(&new_head.head)?;
         }
-        let continuity = next.advance_newest_head(&node, &new_head, &discontinuities, acceptance).await?;
+        let continuity =
+            next.advance_newest_head(ProofSource::Nodes(&node), &new_head, &discontinuities, acceptance).await?;
         if let Some(applied_changes) = &next.applied_governed_changes {
             applied_changes.check_epoch(&new_head.head)?;
         }
@@ -212,6 +221,43 @@ impl Trust {
         };
         next.compare_queued_heads(&node, acceptance, &mut update).await?;
         Ok((next, update))
+    }
+
+    /// Returns this state as updated from an archive instead of from the nodes. `signed` is the archive's newest signed
+    /// head, and `changes` are the governors' changes that it has stored. An older head than the newest trusted one
+    /// changes nothing, because an archive normally lacks the last few seconds.
+    ///
+    /// # Errors
+    /// If the head is not signed by trusted nodes, or contradicts the heads seen before.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn updated_from_archive(
+        &self,
+        archive: &dyn LogArchive,
+        signed: &SignedHead,
+        mut changes: Vec<SignedChange>,
+    ) -> Result<Self, TrustFault> {
+        self.check_same_ledger(&signed.head)?;
+        let (mut next, newest) = (self.clone(), &self.newest_head.head);
+        // A restore can lead to a lower batch number, but never to an earlier log time.
+        if (signed.head.log_time, signed.head.batch) <= (newest.log_time, newest.batch) {
+            return next.observe(signed).map(|_| next);
+        }
+        changes.retain(|it| it.change.epoch < signed.head.epoch);
+        let is_known = changes.last().is_none_or(|last| self.change_hashes().last() == Some(&last.change.hash()));
+        let reported = if is_known {
+            ReportedKeys::Unchanged
+        } else {
+            ReportedKeys::Changed(GovernedChangeChain::verify(changes, &signed.head)?)
+        };
+        let discontinuities = next.apply_approved_keys(&reported, &signed.head, None)?;
+        let new_head = next.with_trusted_signatures(signed)?;
+        if discontinuities.restored_head.is_some() { &next } else { self }.ensure_head_not_discarded(&new_head.head)?;
+        next.advance_newest_head(ProofSource::Archive(archive), &new_head, &discontinuities, Acceptance::default())
+            .await?;
+        next.applied_governed_changes.as_ref().map_or(Ok(()), |applied| applied.check_epoch(&new_head.head))?;
+        next.expire_retired_keys_at_head(&new_head.head);
+        Ok(next)
     }
 
     /// Polls `node` until it serves a head that enough trusted nodes have signed. The head must be at least as new as
@@ -240,7 +286,7 @@ impl Trust {
     /// the user have approved the discontinuity.
     async fn advance_newest_head(
         &mut self,
-        node: &Client,
+        proofs: ProofSource<'_>,
         new_head: &SignedHead,
         discontinuities: &ApprovedRestoreAndRetention,
         acceptance: Acceptance,
@@ -252,7 +298,8 @@ impl Trust {
         let may_be_pruned = discontinuities.history_retention_ms.is_some_and(|keep_ms| age_ms >= keep_ms);
         let conflict = |kind, previous_head| HeadConflict { kind, known: previous_head, found: new_head.clone() };
         let continuity = match (
-            check_head_consistency(node, restore_point.as_ref().unwrap_or(&previous_head.head), &new_head.head).await?,
+            check_head_consistency(proofs, restore_point.as_ref().unwrap_or(&previous_head.head), &new_head.head)
+                .await?,
             restore_point,
         ) {
             (HeadConsistency::Proved | HeadConsistency::Pruned, Some(restored_head)) => {
@@ -283,7 +330,7 @@ impl Trust {
             // Order the fork's two heads so that `previous_head` is the head that the ledger discarded. Later checks
             // treat that head as lost.
             let is_in_history =
-                check_head_consistency(node, &fork.known.head, &new_head.head).await? == HeadConsistency::Proved;
+                check_head_consistency(proofs, &fork.known.head, &new_head.head).await? == HeadConsistency::Proved;
             self.past_conflicts.push(if is_in_history {
                 HeadConflict { known: fork.found, found: fork.known, ..fork }
             } else {
@@ -303,8 +350,10 @@ impl Trust {
         update: &mut TrustUpdate,
     ) -> Result<(), TrustFault> {
         let (waiting, newest) = (std::mem::take(&mut self.heads_awaiting_consistency_proof), self.newest_head.clone());
-        let pending: FuturesOrdered<_> =
-            waiting.iter().map(|known| check_head_consistency(node, &known.head, &newest.head)).collect();
+        let pending: FuturesOrdered<_> = waiting
+            .iter()
+            .map(|known| check_head_consistency(ProofSource::Nodes(node), &known.head, &newest.head))
+            .collect();
         let results: Vec<_> = pending.collect().await;
         for (known, consistency) in waiting.iter().zip(results) {
             match consistency? {
@@ -333,7 +382,7 @@ impl Trust {
     #[compiled_once]
     pub async fn has_log_of(&self, client: &Client, head: &Head) -> Result<Option<bool>, TrustFault> {
         self.check_same_ledger(head)?;
-        let consistency = check_log_consistency(client, head, &self.newest_head.head).await?;
+        let consistency = check_log_consistency(ProofSource::Nodes(client), head, &self.newest_head.head).await?;
         Ok((consistency != HeadConsistency::Pruned).then_some(consistency == HeadConsistency::Proved))
     }
 }
@@ -378,18 +427,26 @@ async fn fetch_legacy_keys(node: &Client, trust: Option<&Trust>) -> Result<(Repo
 }
 
 /// Checks whether the history that ends at `newest` contains the head `known`.
-async fn check_head_consistency(node: &Client, known: &Head, newest: &Head) -> Result<HeadConsistency, TrustFault> {
+async fn check_head_consistency(
+    proofs: ProofSource<'_>,
+    known: &Head,
+    newest: &Head,
+) -> Result<HeadConsistency, TrustFault> {
     if heads_contradict(known, newest) {
         return Ok(HeadConsistency::Conflict(HeadConflictKind::Fork));
     }
     if known.batch > newest.batch {
         return Ok(HeadConsistency::Conflict(HeadConflictKind::Rollback));
     }
-    check_log_consistency(node, known, newest).await
+    check_log_consistency(proofs, known, newest).await
 }
 
 /// Checks whether the log of `known` is a prefix of the log of `newest`, ignoring the heads' other fields.
-async fn check_log_consistency(node: &Client, known: &Head, newest: &Head) -> Result<HeadConsistency, TrustFault> {
+async fn check_log_consistency(
+    proofs: ProofSource<'_>,
+    known: &Head,
+    newest: &Head,
+) -> Result<HeadConsistency, TrustFault> {
     if known.size > newest.size {
         return Ok(HeadConsistency::Conflict(HeadConflictKind::Rollback));
     }
@@ -399,7 +456,11 @@ async fn check_log_consistency(node: &Client, known: &Head, newest: &Head) -> Re
     if known.size == newest.size || known.size.get() == 0 {
         return Ok(HeadConsistency::Proved);
     }
-    let proof = match node.consistency(known.size, newest.size).await {
+    let proof = match proofs {
+        ProofSource::Nodes(client) => client.consistency(known.size, newest.size).await,
+        ProofSource::Archive(log) => archive::consistency((known.size, newest.size), log, None).await,
+    };
+    let proof = match proof {
         Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => return Ok(HeadConsistency::Pruned),
         response => response?,
     };
@@ -481,7 +542,7 @@ async fn check_heads_against_newest(
 ) -> Result<Trust, TrustFault> {
     let others: Vec<_> = others.filter(|other| trust.ensure_head_not_discarded(&other.head).is_ok()).collect();
     for other in others {
-        match check_head_consistency(client, &other.head, &trust.newest_head.head).await {
+        match check_head_consistency(ProofSource::Nodes(client), &other.head, &trust.newest_head.head).await {
             Ok(HeadConsistency::Proved) => {}
             Ok(HeadConsistency::Conflict(kind)) => {
                 return Err(TrustFault::Conflict(Box::new(HeadConflict {

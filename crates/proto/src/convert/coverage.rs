@@ -31,6 +31,7 @@ impl From<&ProofCoverage> for wire::Coverage {
             incarnation: coverage.incarnation.clone().into(),
             incarnation_first_batch: coverage.incarnation_first_batch,
             archived_batch: coverage.last_archived_batch,
+            archive_id: coverage.archive_id,
         }
     }
 }
@@ -50,6 +51,7 @@ impl TryFrom<&wire::Coverage> for ProofCoverage {
             incarnation: wire.incarnation.to_vec(),
             incarnation_first_batch: wire.incarnation_first_batch,
             last_archived_batch: wire.archived_batch,
+            archive_id: wire.archive_id,
         })
     }
 }

@@ -13,7 +13,7 @@ use ledger::protocol::Protocol;
 use ledger::setting::Setting;
 use ledger::{Hash, Party};
 use proptest::prelude::*;
-use state::{ArchiveConfirmation, LedgerState, StateFault, StatePart};
+use state::{ArchiveClaim, ArchiveConfirmation, LedgerState, StateFault, StatePart};
 use storage::Table;
 
 use crate::attestations::{TestProver, join_findings};
@@ -127,7 +127,7 @@ impl EvidenceFixture {
     fn confirm_archive(&mut self, batches: RangeInclusive<u64>, last_attestation: u64) {
         let (first_batch, last_batch) = batches.into_inner();
         self.replica.apply_bytes(
-            &ArchiveConfirmation { first_batch, last_batch, last_attestation_number: last_attestation }.encode(),
+            &ArchiveConfirmation { first_batch, last_batch, last_attestation_number: last_attestation }.encode(None),
         );
     }
 
@@ -453,6 +453,36 @@ fn batches_and_attestations_are_pruned_only_after_the_archive_has_confirmed_them
     ledger.run_with_prover(10);
     assert!(!ledger.is_fully_pruned());
     assert!(ledger.try_configure(Setting::PruneUnarchived(true).change()) && ledger.is_fully_pruned());
+}
+
+#[test]
+fn only_the_recorded_archive_or_its_replacement_confirms_batches() {
+    let mut ledger = EvidenceFixture::new(Protocol::NEWEST, &[10]);
+    assert!(ledger.try_configure(Setting::PruneUnarchived(false).change()));
+    let claim = |archive_id, replaced_archive_id| Some(ArchiveClaim { archive_id, replaced_archive_id });
+    for (claim, is_accepted, archive_id) in [
+        (None, true, None),
+        (claim(1, None), true, Some(1)),
+        (None, false, Some(1)),
+        (claim(2, None), false, Some(1)),
+        (claim(2, Some(3)), false, Some(1)),
+        (claim(1, None), true, Some(1)),
+        (claim(2, Some(1)), true, Some(2)),
+        (claim(1, None), false, Some(2)),
+    ] {
+        ledger.add_batches(1);
+        let last_batch = ledger.newest_batch();
+        ledger
+            .replica
+            .apply_bytes(&ArchiveConfirmation { first_batch: 1, last_batch, last_attestation_number: 0 }.encode(claim));
+        ledger.restart();
+        let coverage = ledger.state().coverage();
+        assert_eq!(
+            (coverage.last_archived_batch == Some(last_batch), coverage.archive_id),
+            (is_accepted, archive_id),
+            "{claim:?}"
+        );
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -107,6 +107,35 @@ spec:
         - name: tls
           {{- include "seriatim.tlsSource" (list $ "backups") | nindent 10 }}
         {{- end }}
+{{- if .Values.networkPolicy.enabled }}
+---
+# The backup process downloads the provers' checkpoints.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: seriatim-checkpoints
+  {{- include "seriatim.metadata" (list $ "") | nindent 2 }}
+spec:
+  {{- $provers := printf "{matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [%s]}]}" (include "seriatim.provers" .) }}
+  podSelector: {{ $provers }}
+  policyTypes: [Ingress]
+  ingress:
+    - from: [{podSelector: {matchLabels: {app.kubernetes.io/component: backups}}}]
+      ports: [{port: 7480, protocol: TCP}]
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: seriatim-checkpoint-downloads
+  {{- include "seriatim.metadata" (list $ "") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/component: backups}
+  policyTypes: [Egress]
+  egress:
+    - to: [{podSelector: {{ $provers }}}]
+      ports: [{port: 7480, protocol: TCP}]
+{{- end }}
 {{- if and .Values.networkPolicy.enabled (or .Values.backups.egressPorts .Values.backups.extraEgress) }}
 ---
 # Only the repository's users reach object storage. A network policy cannot select a host name, so any address is allowed.

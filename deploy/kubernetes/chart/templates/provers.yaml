@@ -3,8 +3,10 @@
 {{- $configuration := list "cluster" "nodes" }}
 {{- $keys := "/keys" }}
 {{- if $archive }}
+{{- if not $own.archiveSecret }}
 {{- $own = merge (pick .Values.backups "serviceAccount") $own }}
 {{- $configuration = append $configuration "storage" }}
+{{- end }}
 {{- /* The storage variables name files in /keys. */}}
 {{- $keys = "/signing" }}
 {{- end }}
@@ -73,7 +75,7 @@ spec:
           args: [prover]
           envFrom:
             - configMapRef: {name: cluster}
-            {{- if and $archive $.Values.backups.storageSecret }}
+            {{- if and $archive $.Values.backups.storageSecret (not $own.archiveSecret) }}
             - secretRef: {name: {{ $.Values.backups.storageSecret }}}
             {{- end }}
           env:
@@ -86,6 +88,9 @@ spec:
             {{- with $archive }}
             - {name: SERIATIM_ARCHIVE, value: {{ quote . }}}
             - {name: SERIATIM_ARCHIVE_KEY_FILE, value: /keys/backup.key}
+            {{- if $own.archiveSecret }}
+            - {name: SERIATIM_ARCHIVE_ENV, value: /keys/archive.env}
+            {{- end }}
             {{- end }}
             {{- if $.Values.tls.enabled }}
             {{- include "seriatim.tlsEnv" "/tls/tls" | nindent 12 }}
@@ -125,7 +130,7 @@ spec:
           secret: {secretName: {{ eq $name "prover" | ternary $own.keySecret $own.secondKeySecret }}, defaultMode: 0440}
         {{- if $archive }}
         - name: backup-key
-          secret: {secretName: {{ $.Values.backups.keySecret }}, defaultMode: 0440}
+          secret: {secretName: {{ $own.archiveSecret | default $.Values.backups.keySecret }}, defaultMode: 0440}
         {{- end }}
         - name: tmp
           emptyDir: {sizeLimit: 64Mi}

@@ -1,5 +1,5 @@
-//! Lets a prover resume at a batch whose earlier history the nodes have pruned, using another prover's checkpoint or
-//! the archive.
+//! Lets a prover resume at a batch whose earlier history the nodes have pruned, using another prover's checkpoint, or
+//! the archive and a checkpoint that is stored there.
 //!
 //! A prover uses this after it has lost its disk, after it has fallen behind pruning, and to close a gap in the
 //! ledger's proofs.
@@ -11,10 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use checker::Frontier;
-use client::archive::LogArchive;
+use client::archive::{ArchiveContents, LogArchive};
 use client::{Client, Consistency};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use injected_bugs::{InjectedBug, is_injected};
+use ledger::Party;
 use ledger::batch::BatchRecord;
 use ledger::coverage::{BatchSet, ProofCoverage};
 use ledger::merkle::verify_consistency;
@@ -38,6 +39,9 @@ pub(super) struct PruningRecovery {
     /// Whether to try the archive before another prover's checkpoint. This is set if the ledger requires several
     /// provers, because sharing a checkpoint would make them less independent.
     pub(super) prefers_archive: bool,
+    /// The keys whose stored checkpoints this prover uses. If the ledger requires several provers, they are only its
+    /// own.
+    pub(super) checkpoint_signers: BTreeSet<Party>,
     /// The last batch that this prover has attested. For a new key that replaces an older key, the value comes from the
     /// older key's attestations.
     pub(super) last_attested_batch: u64,
@@ -106,36 +110,68 @@ impl LedgerFollower {
             return Ok(Some(local_checkpoint));
         }
         self.recovery.failure_messages.clear();
-        let pruned_batches = local_checkpoint + 1..=batch.saturating_add(1).min(earliest - 1);
+        self.recovery.should_read_archive = false;
         for from_archive in [self.recovery.prefers_archive, !self.recovery.prefers_archive] {
-            self.recovery.should_read_archive = from_archive && self.is_archived(pruned_batches.clone()).await;
-            if self.recovery.should_read_archive {
-                return Ok(Some(local_checkpoint));
-            }
-            if !from_archive && let Some(fetched) = self.fetch_checkpoint(earliest - 1..=batch).await {
-                return Ok(Some(fetched));
+            let start = match from_archive {
+                true => {
+                    self.find_start_in_archive(local_checkpoint..=batch, batch.saturating_add(1).min(earliest - 1))
+                        .await
+                }
+                false => self.fetch_checkpoint(earliest - 1..=batch).await,
+            };
+            if let Some(start) = start {
+                self.recovery.should_read_archive = start + 1 < earliest;
+                return Ok(Some(start));
             }
         }
         Ok(None)
     }
 
-    /// Lists the batches of this ledger that are stored in the archive.
-    async fn archived_batches(&self, archive: &dyn LogArchive) -> Result<BatchSet, String> {
+    /// Lists the batches and checkpoints of this ledger that are stored in the archive.
+    async fn archive_contents(&self, archive: &dyn LogArchive) -> Result<ArchiveContents, String> {
         let listing = timeout(ARCHIVE_LISTING_TIMEOUT, archive.contents()).await;
         let listing =
             listing.map_err(|_elapsed| format!("its storage did not respond within {ARCHIVE_LISTING_TIMEOUT:?}"))?;
-        Ok(listing.map_err(|problem| problem.message)?.restrict_to_cluster_history(&self.recovery.coverage).batches)
+        Ok(listing.map_err(|problem| problem.message)?.restrict_to_cluster_history(&self.recovery.coverage))
     }
 
-    async fn is_archived(&mut self, batches: RangeInclusive<u64>) -> bool {
-        let Some(archive) = &self.dependencies.log_archive else { return false };
-        let failure = match self.archived_batches(&**archive).await.map(|it| BatchSet::from(batches).difference(&it)) {
-            Ok(missing) if missing.is_empty() => return true,
-            Ok(missing) => format!("The archive does not have {missing}"),
-            Err(reason) => format!("The archive cannot be read: {reason}"),
-        };
-        self.recovery.failure_messages.push(failure);
-        false
+    /// Finds the newest batch in `starts` from which the archive leads to batch `last`. The first of `starts` has a
+    /// local checkpoint. For a later one, a stored checkpoint is imported.
+    async fn find_start_in_archive(&mut self, starts: RangeInclusive<u64>, last: u64) -> Option<u64> {
+        let archive = self.dependencies.log_archive.clone()?;
+        let contents = self.archive_contents(&*archive).await;
+        let contents = contents
+            .map_err(|reason| self.recovery.failure_messages.push(format!("The archive cannot be read: {reason}")))
+            .ok()?;
+        let (local, file) = (*starts.start(), self.directory.download_path());
+        for checkpoint in contents.checkpoints_leading_to(last) {
+            let (batch, prover) = (checkpoint.batch, checkpoint.prover);
+            let is_usable = starts.contains(&batch) && !self.recovery.unusable_checkpoints.contains(batch);
+            if batch <= local || !is_usable || !self.recovery.checkpoint_signers.contains(&prover) {
+                continue;
+            }
+            let import_result = match archive.download_checkpoint(checkpoint, &file).await {
+                Ok(()) => self.import_checkpoint(file.clone(), batch..=batch).await.map_err(|fault| fault.to_string()),
+                Err(problem) => Err(problem.message),
+            };
+            // Ignore a failure to delete the file, because the next download overwrites it.
+            drop(std::fs::remove_file(&file));
+            match import_result {
+                Ok(_) => {
+                    tracing::warn!(batch, %prover, "continuing from a checkpoint in the archive");
+                    return Some(batch);
+                }
+                Err(fault) => self
+                    .recovery
+                    .failure_messages
+                    .push(format!("The stored checkpoint of batch {batch} cannot be used: {fault}")),
+            }
+        }
+        let missing = BatchSet::from(local + 1..=last).difference(&contents.batches);
+        if !missing.is_empty() {
+            self.recovery.failure_messages.push(format!("The archive does not have {missing}"));
+        }
+        missing.is_empty().then_some(local)
     }
 
     /// Imports a checkpoint taken within `batches`, from `--replay-copy` or from another prover. Returns its batch
@@ -239,7 +275,12 @@ impl LedgerFollower {
         // Reset `should_read_archive`, so that the prover chooses between the archive and a checkpoint again after a
         // failure.
         (self.recovery.should_read_archive, self.recovery.has_read_archive) = (false, true);
-        let end = self.archived_batches(&*archive).await.map_err(|reason| archive_error(&reason))?.first_missing(first);
+        let end = self
+            .archive_contents(&*archive)
+            .await
+            .map_err(|reason| archive_error(&reason))?
+            .batches
+            .first_missing(first);
         Ok((first < end).then(|| (archived_records(archive, first), end - 1)))
     }
 }

@@ -43,7 +43,7 @@ impl LedgerFollower {
         let Some(own_status) = status.prover(&key) else {
             self.shared_state.update_metrics(|metrics| metrics.is_key_configured = false);
             return Err(SessionEnd::Retry(format!(
-                "this prover's key is not configured: seriatim admin add-prover {key}"
+                "this prover's key is not configured. Unless the key was retired, run: seriatim admin add-prover {key}"
             )));
         };
         let coverage =
@@ -52,6 +52,8 @@ impl LedgerFollower {
             tracing::warn!(%fault, "the cluster's incarnation cannot be recorded. Check the prover's disk");
         }
         (self.recovery.coverage, self.recovery.prefers_archive) = (coverage, status.required > 1);
+        let other_provers = status.provers.iter().map(|prover| prover.key).filter(|_| status.required <= 1);
+        self.recovery.checkpoint_signers = other_provers.chain([key]).chain(self.options.previous_key).collect();
         let chain = match (own_status.last, self.options.previous_key) {
             (Some(last), _) => {
                 self.load_own_verdicts(own_status).await?;

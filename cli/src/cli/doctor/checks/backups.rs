@@ -1,7 +1,7 @@
 //! Checks that the backup repository supports a restore and a full audit, and that the offline copy of the backup key
 //! decrypts it.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ::backup::Repository;
 use ::node::api::diagnostics::BACKUP_REPORT_AGE_MAX;
@@ -14,6 +14,9 @@ use crate::cli::doctor::repository::RepositoryInspection;
 
 const START_BACKUP_REMEDY: &str =
     "start the backup container, pod or unit, or read its log (docs/runbooks/backup-and-restore.md)";
+/// The age of a part's last verification above which `doctor` advises. It is the default retention of snapshots, from
+/// which the log can be repaired.
+const SCRUB_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 const FIX_BACKUP_REMEDY: &str = "follow the remedy under `backup`";
 
 /// Selects the most relevant of the backup reports that the nodes hold. Reports are ranked by whether the backup
@@ -34,7 +37,9 @@ fn is_running(report: &wire::BackupReport) -> bool {
 }
 
 /// Returns the repository's current contents, and a label for the source of that information.
-fn repository_report_and_source<'a>(inputs: &CheckInputs<'a>) -> Option<(&'a wire::RepositoryReport, &'static str)> {
+pub(super) fn repository_report_and_source<'a>(
+    inputs: &CheckInputs<'a>,
+) -> Option<(&'a wire::RepositoryReport, &'static str)> {
     match inputs.repository_inspection {
         RepositoryInspection::Readable(contents) => Some((contents, "read from the repository")),
         RepositoryInspection::Unusable(_) => None,
@@ -49,8 +54,7 @@ pub(super) fn check_backup(inputs: &CheckInputs<'_>) -> CheckResult {
     let report = most_relevant_backup_report(inputs.cluster_state);
     let mut outcome = CheckResult::new(match report.filter(|report| report.complete_until_ms > 0) {
         Some(report) => {
-            let time = UNIX_EPOCH + Duration::from_millis(report.complete_until_ms);
-            let age = format_whole_seconds(inputs.now.duration_since(time).unwrap_or_default());
+            let age = format_whole_seconds(age(report.complete_until_ms, inputs.now));
             format!("the last backup is {age} old, and ends at batch {}", report.batch)
         }
         None => "no backup is known".to_owned(),
@@ -68,8 +72,11 @@ pub(super) fn check_backup(inputs: &CheckInputs<'_>) -> CheckResult {
         }
         Some((_, Some(health))) => {
             for condition in health.conditions.iter().filter(|it| Check::for_health_condition(&it.name).is_some()) {
-                outcome
-                    .add_finding(format!("backup process: {}", condition.message), condition_remedy(&condition.name));
+                let add = match condition.name.as_str() {
+                    "not_the_archive" | "retention_unconfirmed" => CheckResult::add_advice,
+                    _ => CheckResult::add_finding,
+                };
+                add(&mut outcome, format!("backup process: {}", condition.message), condition_remedy(&condition.name));
             }
         }
     }
@@ -125,11 +132,28 @@ pub(super) fn check_archive(inputs: &CheckInputs<'_>) -> CheckResult {
         None => "forever".to_owned(),
     };
     let mut outcome = CheckResult::new(format!("the log holds {log}, and is kept {retention} ({source})"));
-    let missing = state.pruned_batches().difference(&log);
-    if !missing.is_empty() {
-        outcome.add_finding(
-            format!("neither the nodes nor the log hold {missing}, so an audit cannot start at the first batch"),
-            "repair the archive, or continue it after a restore (docs/runbooks/archive.md). If the batches are gone for good, accept this check",
+    outcome.summary += &describe_scrubs(contents, inputs.now);
+    // Release 0.5.0 does not report the age of the log, so excuse the batches before its start.
+    let first_unexpired = log.first().filter(|_| contents.keep_log_ms.is_some());
+    let first_required = contents.first_required_batch.or(first_unexpired).unwrap_or(1);
+    let required = |batches: BatchSet| batches.intersection(&(first_required..=u64::MAX).into());
+    let corrupt = required(batch_set_from_wire(&contents.corrupt));
+    let missing = required(state.pruned_batches()).difference(&log).difference(&corrupt);
+    for (batches, cause) in
+        [(missing, "neither the nodes nor the log hold"), (corrupt, "the log has only a corrupt copy of")]
+    {
+        if !batches.is_empty() {
+            outcome.add_finding(
+                format!("{cause} {batches}, so an audit cannot start at the first batch"),
+                "repair the archive, or continue it after a restore (docs/runbooks/archive.md). If the batches are gone for good, accept this check",
+            );
+        }
+    }
+    let oldest_scrub = contents.scrubs.iter().map(|scrub| scrub.verified_ms).min().filter(|time| *time > 0);
+    if oldest_scrub.is_some_and(|time| age(time, inputs.now) > SCRUB_AGE_MAX) {
+        outcome.add_advice(
+            "parts of the repository have not been verified for 30 days, so damage may be found too late for a repair",
+            "raise --scrub-bytes-per-second of the backup process (docs/runbooks/archive.md#find-and-repair-damage)",
         );
     }
     if !contents.is_archive {
@@ -147,7 +171,38 @@ pub(super) fn check_archive(inputs: &CheckInputs<'_>) -> CheckResult {
     outcome
 }
 
-pub(super) fn check_offline_key(inputs: &CheckInputs<'_>) -> CheckResult {
+fn age(unix_ms: u64, now: SystemTime) -> Duration {
+    now.duration_since(UNIX_EPOCH + Duration::from_millis(unix_ms)).unwrap_or_default()
+}
+
+/// Describes when each part of the repository was last reread in full.
+fn describe_scrubs(contents: &wire::RepositoryReport, now: SystemTime) -> String {
+    let describe = |scrub: &wire::ScrubReport| {
+        let progress = scrub.batch.map(|batch| format!(" (now at batch {batch})")).unwrap_or_default();
+        match scrub.verified_ms {
+            0 => format!("{} not yet{progress}", scrub.part),
+            time => format!("{} {} ago{progress}", scrub.part, format_whole_seconds(age(time, now))),
+        }
+    };
+    let parts: Vec<_> = contents.scrubs.iter().map(describe).collect();
+    if parts.is_empty() { String::new() } else { format!("; last verified: {}", parts.join(", ")) }
+}
+
+pub(super) fn check_offline_keys(inputs: &CheckInputs<'_>) -> CheckResult {
+    let (settings, mut outcome) = (&inputs.cluster_state.governance.settings, check_offline_backup_key(inputs));
+    for (file, key) in inputs.recovery_keys {
+        if !settings.provers.keys.contains(key) && !settings.validators.keys.contains(key) {
+            outcome.add_advice(
+                format!("{} holds the key {key}, which the ledger has retired or never had", file.display()),
+                "put the current key into secrets/keys/, and repeat `seriatim init` while offline/ is present. Otherwise a restore \
+                 would deploy this key (docs/runbooks/key-rotation.md)",
+            );
+        }
+    }
+    outcome
+}
+
+fn check_offline_backup_key(inputs: &CheckInputs<'_>) -> CheckResult {
     const PROVIDE_KEY_REMEDY: &str = "pass --offline with the location of offline/ or of the key file. To leave the key in storage during \
         a routine check, pass `--accept offline-key`";
     let mut outcome = CheckResult::new("the offline key was not checked");

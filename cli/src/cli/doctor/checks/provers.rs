@@ -6,7 +6,7 @@ use ledger::identifier::canonical_bytes;
 use proto::convert::batch_set_from_wire;
 use proto::wire;
 
-use super::{Check, CheckResult, ClusterState, condition_remedy, format_whole_seconds};
+use super::{Check, CheckInputs, CheckResult, ClusterState, condition_remedy, format_whole_seconds};
 use crate::cli::prover::REPORT_AGE_MAX;
 
 /// The attestation lag above which the check fails. Provers normally attest a batch within seconds.
@@ -74,7 +74,24 @@ pub(super) fn check_attestation(state: &ClusterState) -> CheckResult {
     outcome
 }
 
-pub(super) fn check_prover_recovery_sources(state: &ClusterState) -> CheckResult {
+pub(super) fn check_prover_recovery(inputs: &CheckInputs<'_>) -> CheckResult {
+    let (state, mut outcome) = (inputs.cluster_state, check_recovery_sources(inputs.cluster_state));
+    let contents = super::backups::repository_report_and_source(inputs).filter(|_| !state.pruned_batches().is_empty());
+    for (prover, report) in prover_reports(state) {
+        if report.zip(contents).is_some_and(|(report, (contents, _))| !contents.checkpoint_keys.contains(&report.key)) {
+            outcome.add_advice(
+                format!(
+                    "the repository has no checkpoint of {prover}, so a recovery may have to replay the whole archive"
+                ),
+                "let the backup process reach the prover's --http-listen. Both need release 0.6.0 or later \
+                 (docs/runbooks/archive.md#let-provers-recover)",
+            );
+        }
+    }
+    outcome
+}
+
+fn check_recovery_sources(state: &ClusterState) -> CheckResult {
     const RECOVERY_SOURCES_REMEDY: &str =
         "check the prover's --peers and --archive settings (docs/runbooks/archive.md#let-provers-recover)";
     if state.retains_all_history() {

@@ -20,7 +20,7 @@ impl TestOperator {
     }
 
     /// Writes a file outside the deployment, and returns its path.
-    fn write_external_file(&self, name: &str, text: &str) -> String {
+    pub(super) fn write_external_file(&self, name: &str, text: &str) -> String {
         fs::write(self.0.path().join(name), text).unwrap();
         self.0.path().join(name).display().to_string()
     }
@@ -84,6 +84,7 @@ fn a_deployment_of_an_earlier_release_changes_only_when_it_opts_in() {
     for directory in ["hosts", "secrets/keys/prover-2", "offline/deployment"] {
         fs::remove_dir_all(operator.path(directory)).unwrap();
     }
+    fs::remove_file(operator.path("secrets/applied.toml")).unwrap();
     operator.init("");
     assert!(operator.read("deployment.toml").lines().eq(earlier));
     fs::write(operator.path(deployment::STORAGE_ENV_FILE), "AWS_ENDPOINT=http://storage:9000\n").unwrap();
@@ -199,6 +200,24 @@ fn storage_values_and_files_are_deployed_exactly_and_disappear_when_removed() {
             assert_eq!(found.keys().filter(|name| !name.starts_with("SERIATIM_")).count(), 2);
         }
         assert!(!operator.path(&copy).exists());
+    }
+}
+
+#[test]
+fn provers_get_only_their_read_only_credentials_also_after_a_rebuild() {
+    for (line, prover_files) in [
+        (PACKAGE_WITH_BUCKET_OPTIONS, &["hosts/a/archive.env", "hosts/c/archive.env"][..]),
+        (COMPOSE_OPTIONS, &["secrets/keys/archive/archive.env"][..]),
+    ] {
+        let operator = TestOperator::new();
+        let [writer, reader] = ["writer", "reader"]
+            .map(|id| operator.write_external_file(id, &format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY=s\n")));
+        operator.init(&format!("{line} --backup-env {writer} --archive-env {reader}"));
+        operator.run_without_offline_directory(|| fs::remove_dir_all(operator.path("")).unwrap());
+        operator.rebuild("").unwrap();
+        for content in prover_files.iter().map(|file| operator.read(file)) {
+            assert!(content.contains("reader") && !content.contains("writer"), "{content}");
+        }
     }
 }
 

@@ -31,6 +31,9 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct ArchiveArguments {
     #[command(flatten)]
     pub(super) source: ArchiveSourceArguments,
+    /// Use only the archive, and contact no node [default: only if no node responds]
+    #[arg(long, requires = "archive")]
+    pub(super) offline: bool,
     /// Save the audit's progress to this file as it runs, and resume from the file if it exists
     #[arg(long, value_name = "FILE", requires = "archive", conflicts_with_all = ["save_evidence", "from"])]
     progress_file: Option<PathBuf>,

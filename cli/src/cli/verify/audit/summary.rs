@@ -3,6 +3,7 @@
 use client::trust::{Continuity, Trust, TrustUpdate};
 use client::{AuditOptions, AuditReport, ProverRemoval, UnprovedVerdict, quoted_text};
 use json::proofs::to_batch_range_views;
+use ledger::SignedHead;
 use ledger::batch::BatchRecord;
 use ledger::coverage::{BatchSet, ProofCoverage};
 use ledger::governance::{SignedChange, plain_changes};
@@ -11,7 +12,7 @@ use seams::saturating;
 use serde_json::{Value, json};
 
 use super::archived::ArchiveFindings;
-use crate::cli::backups::{archived_restore_json, format_archived_restore};
+use crate::cli::backups::{archived_restore_json, describe_offline_head, format_archived_restore};
 use crate::cli::trust::{format_trust_update, trust_update_json};
 use crate::cli::verify::supply::AssetSupply;
 use crate::cli::verify::trust::TrustContext;
@@ -34,6 +35,8 @@ pub(super) struct AuditSummary {
 pub(super) struct CoverageFindings {
     pub(super) archive: Option<ArchiveFindings>,
     pub(super) coverage: ProofCoverage,
+    /// The signed head at which the audit ends, if it used no node.
+    pub(super) offline_head: Option<SignedHead>,
 }
 
 /// Returns the batches that the given configuration changes acknowledge as unproved.
@@ -57,6 +60,7 @@ impl AuditSummary {
     ) -> Self {
         trusted.assume_honest_nodes(&options.nodes);
         match &update {
+            None if trusted.has_file() => {}
             None => trusted.assume_no_fork(),
             Some(update) if update.continuity == Continuity::Pruned => {
                 trusted.add_assumption(format!(
@@ -119,6 +123,16 @@ impl AuditSummary {
             .union(&self.coverage_findings.coverage.acknowledged_gaps)
     }
 
+    /// Returns the last batches of an offline audit, if they lack attestations. That is normal, because an attestation
+    /// reaches the archive only with a later batch. An audit with nodes would end before these batches.
+    fn unattested_tail(&self) -> BatchSet {
+        let is_open_ended = self.coverage_findings.offline_head.is_some() && self.options.last_batch.is_none();
+        let is_tail = |it: &std::ops::RangeInclusive<u64>| {
+            *it.start() > self.options.first_batch && *it.end() == self.last_batch()
+        };
+        self.report.unattested_batches.ranges().filter(|range| is_open_ended && is_tail(range)).collect()
+    }
+
     /// Returns a text line and a JSON value for each restore of the ledger. Restores recorded in the archive come
     /// first, followed by any others that governors approved.
     fn describe_ledger_restores(&self) -> Vec<(String, Value)> {
@@ -151,6 +165,12 @@ impl AuditSummary {
                 self.report.audit.batches - archive.archived_batch_count
             );
         }
+        if let Some(signed) = &self.coverage_findings.offline_head {
+            println!("offline: {}", describe_offline_head(signed));
+        }
+        if !self.options.provers.is_empty() && !self.unattested_tail().is_empty() {
+            println!("replayed, but without attestations in the archive: {}", self.unattested_tail());
+        }
         self.describe_ledger_restores().iter().for_each(|(line, _)| println!("{line}"));
         for (kind, gaps) in
             [("open gap", &self.coverage_findings.coverage.proof_gaps), ("acknowledged", &self.acknowledged_gaps())]
@@ -162,7 +182,7 @@ impl AuditSummary {
     }
 
     fn trust(&self) -> Option<&Trust> {
-        self.trust_context.file().map(client::trust::TrustFile::trust)
+        self.trust_context.trust()
     }
 
     pub(super) fn problems(&self) -> Vec<String> {
@@ -173,6 +193,7 @@ impl AuditSummary {
         // node's own claim of an acknowledgement is not trusted.
         let missing =
             self.report.unattested_batches.difference(&gaps_acknowledged_by(&self.report.configuration_changes));
+        let missing = missing.difference(&self.unattested_tail());
         if needs_provers && !missing.is_empty() {
             // Add advice only if the audit found no other problem, because suggesting `--from` could lead the auditor
             // to skip a disputed batch.
@@ -244,6 +265,7 @@ impl AuditSummary {
             "gaps": to_batch_range_views(&self.coverage_findings.coverage.proof_gaps),
             "acknowledged_gaps": to_batch_range_views(&self.acknowledged_gaps()),
             "archived_batches": self.coverage_findings.archive.as_ref().map(|archive| archive.archived_batch_count),
+            "offline_head": self.coverage_findings.offline_head.as_ref().map(|signed| json::head(&signed.head)),
             "resumed_after": self.coverage_findings.archive.as_ref().and_then(|archive| archive.resumed_after_batch),
             "restores": self.describe_ledger_restores().into_iter().map(|(_, view)| view).collect::<Value>(),
             "refuted": audit.refuted,

@@ -77,8 +77,9 @@ pub(crate) struct SimArguments {
     /// submit transactions
     #[arg(long, conflicts_with_all = ["desks", "day", "archive", "impairments", "swaps", "sdk", "policies", "governors", "steal"])]
     books: bool,
-    /// Simulate a pruning ledger with an archive, and audit it from the first batch. Required for the faults
-    /// ReplaceProverKey, EraseProver and InterruptArchive
+    /// Simulate a pruning ledger with an archive, and audit it from the first batch. Some seeds have governors or a
+    /// restore. Required for the faults ReplaceProverKey, EraseProver, InterruptArchive, CorruptCopies, DamageArchive
+    /// and SecondRepository
     #[arg(long, conflicts_with_all = ["desks", "day", "swaps", "sdk", "policies", "private", "governors", "steal"])]
     archive: bool,
     /// After the random faults, degrade connections and disks at random, and check commits and elections while they are
