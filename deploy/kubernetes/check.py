@@ -32,6 +32,7 @@ CONNECTIONS = [
     ("prover", "node", 7400),
     ("desk", "node", 7400),
     ("backups", "node", 7400),
+    ("backups", "prover", 7480),
     ("admission", "node", 7400),
     ("admission", "node", 7480),
     ("workload", "node", 7400),

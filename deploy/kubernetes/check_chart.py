@@ -144,6 +144,9 @@ def prover_faults() -> Iterator[str]:
         (rule,) = spec["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
         if rule["labelSelector"]["matchLabels"] != peer or peer.items() <= labels.items():
             yield f"{name} may share a machine with its peer"
+    reader = rendered(f"{BACKUPS},backups.keepLog=forever,prover.archiveSecret=reader")["Deployment", PROVER]["spec"]["template"]["spec"]
+    if any(name in str(reader) for name in (BACKUP, "backup-storage", "'secretName': 'backup-key'")):
+        yield "a prover with its own credentials also has those of the backup process"
 
 
 def restore_faults():
