@@ -290,7 +290,11 @@ impl Scrubber {
                 self.finish_pass(Part::Index);
                 return Ok(0);
             };
-            let (files, object_count) = self.repository.segment_files_if_current(&segment).await?;
+            // Compare the index with the log's names only once per listing of the log.
+            let [listed_ms, verified_ms] =
+                [Part::Listing, Part::Index].map(|it| self.record.passes[it.position()].previous_ms.0);
+            let (files, object_count) =
+                self.repository.segment_files_if_current(&segment, verified_ms < listed_ms).await?;
             self.queues[QUEUE] = files.clone().unwrap_or_default().into();
             self.segment = Some(segment);
             if files.is_none() {

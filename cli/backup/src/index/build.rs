@@ -84,24 +84,26 @@ impl Repository {
     pub(crate) async fn remove_stale_segments(&self, repaired: &BatchSet) -> Result<(), RepositoryFault> {
         for segment in self.list_current_and_obsolete_segments().await?.0 {
             let is_affected = !repaired.intersection(&(segment.first_batch..=segment.last_batch).into()).is_empty();
-            if is_affected && self.segment_files_if_current(&segment).await?.0.is_none() {
+            if is_affected && self.segment_files_if_current(&segment, true).await?.0.is_none() {
                 self.delete_segment(&segment).await?;
             }
         }
         Ok(())
     }
 
-    /// Returns the names of a segment's key pages and frontiers, or `None` if its manifest is corrupt or lists an
-    /// object that another has replaced. Also returns the number of objects that were listed.
+    /// Returns the names of a segment's key pages and frontiers, or `None` if its manifest is corrupt. If
+    /// `lists_log` is set, also returns `None` if the manifest names an object that another has replaced. The second
+    /// value is the number of objects that were listed.
     pub(crate) async fn segment_files_if_current(
         &self,
         segment: &IndexSegment,
+        lists_log: bool,
     ) -> Result<(Option<Vec<String>>, usize), RepositoryFault> {
         let entries: Option<Vec<IndexEntry>> =
             RepositoryFault::skip_if_corrupt(self.get_decoded(&segment.path()).await)?;
         let Some(entries) = entries else { return Ok((None, 0)) };
         let first_batch = entries.first().map_or(segment.first_batch, |entry| entry.batch_range.0);
-        let log = self.log_objects_with(first_batch..=segment.last_batch).await?;
+        let log = if lists_log { self.log_objects_with(first_batch..=segment.last_batch).await? } else { Vec::new() };
         let stored = batches_in_objects(&log);
         let is_replaced = |entry: &IndexEntry| {
             let (first, last) = entry.batch_range;
