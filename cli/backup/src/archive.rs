@@ -13,6 +13,7 @@ use client::Numbered;
 use client::archive::{ArchiveContents, ArchiveReadFuture, LogArchive, StoredCheckpoint};
 use futures::FutureExt;
 use ledger::batch::BatchRecord;
+use ledger::coverage::BatchSet;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use proto::{Problem, ProblemKind};
 use tokio::sync::Mutex;
@@ -39,6 +40,12 @@ impl ArchiveReader {
     /// Creates a reader that treats lost and corrupt objects as gaps.
     pub(crate) fn skipping_damaged_objects(repository: Repository) -> Self {
         Self { catalog: Mutex::new(LogCatalog::new(repository.clone(), true)), repository }
+    }
+
+    /// Returns the batches that are not known to be lost or corrupt. The index, and thus [`LogArchive::contents`],
+    /// still lists damaged batches.
+    pub async fn intact_batches(&self) -> Result<BatchSet, Problem> {
+        Ok(self.repository.intact_batches().await.map_err(to_problem)?.0)
     }
 
     pub(crate) async fn end_of_object(&self, batch: u64) -> Result<u64, Problem> {

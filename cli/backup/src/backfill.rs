@@ -221,7 +221,13 @@ impl Repository {
             self.copy_from_archive(&source, batches, missing, compute).await?;
         }
         let copied = needed_batches.difference(missing);
-        tracing::info!(from = repository.location, %copied, "the previous repository has been copied");
+        if !was_copied || !copied.is_empty() {
+            tracing::info!(
+                from = repository.location,
+                batches = copied.count(),
+                "the previous repository has been copied"
+            );
+        }
         let archive_ids = if is_same_cluster { Some(repository.archive_ids().await?) } else { None };
         Ok(CopiedRepository { repository, last_shared_batch: last_shared, archive_ids })
     }

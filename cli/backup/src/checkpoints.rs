@@ -80,7 +80,7 @@ fn retained_checkpoints(
 
 impl Repository {
     /// Lists the stored checkpoints, oldest first.
-    pub(crate) async fn checkpoints(&self) -> Result<Vec<StoredCheckpoint>, RepositoryFault> {
+    pub async fn checkpoints(&self) -> Result<Vec<StoredCheckpoint>, RepositoryFault> {
         let manifests = self.list(CHECKPOINTS_DIRECTORY).await?;
         let mut checkpoints: Vec<_> =
             manifests.iter().filter_map(|it| parse_manifest_name(it.location.filename()?)).collect();

@@ -225,9 +225,9 @@ impl<N: BackupNode> NodeCopies<'_, N> {
     }
 }
 
-/// Chooses the valid version that the most endpoints served, if it was read twice and has no equal. If none is valid, an
-/// invalid version is chosen if several nodes serve it or a prover has refuted it. It is then the ledger's true record,
-/// which an audit must be able to refute.
+/// Chooses the valid version that the most endpoints served, if it was read twice and has no equal. If none is valid,
+/// an invalid version is chosen if several nodes serve it or a prover has refuted it. It is then the ledger's true
+/// record, which an audit must be able to refute.
 fn choose_version(versions: &[Version]) -> Option<usize> {
     let has_valid_version = versions.iter().any(|version| version.defect.is_none());
     let is_true_record = |version: &Version| version.node_ids.len() > 1 || has_refuted_batch(&version.object);

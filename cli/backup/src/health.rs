@@ -43,8 +43,8 @@ impl BackupMetrics {
             )
         };
         report.add_warning_condition("snapshot_corrupt", (count > 0).then(corrupt));
-        let ignored = "another repository is the ledger's archive, so this one does not let the nodes prune. To move the archive here, \
-                       see docs/runbooks/archive.md";
+        let ignored = "this repository lets the nodes prune nothing, because the ledger has recorded another archive, or \
+                       this one has been moved or has lost ids/. See docs/runbooks/archive.md#move-the-archive";
         report.add_warning_condition("not_the_archive", self.is_ignored_as_archive.then(|| ignored.to_owned()));
         let unconfirmed = "--keep-log is shorter than the repository's setting, which stays in effect. To delete the older batches, \
                            start the process once with `--accept-lost old-batches`";

@@ -15,14 +15,19 @@ impl Repository {
     /// Reports the batches in the repository's log, the newest complete snapshot, and when each part was last verified.
     /// `now_ms` is the current Unix time.
     pub async fn inspect(&self, now_ms: u64) -> Result<wire::RepositoryReport, RepositoryFault> {
+        let (stored, record) = self.intact_batches().await?;
+        let first_required = self.first_required_batch(self.log_retention().await?, &stored, now_ms).await?;
+        self.build_report(&stored, first_required, &record).await
+    }
+
+    /// Returns the stored batches that neither the scrub nor a spot check has found damaged, and those findings.
+    pub(crate) async fn intact_batches(&self) -> Result<(BatchSet, ScrubRecord), RepositoryFault> {
         let (mut record, mut listed) = (self.scrub_record().await?, self.list_log(0).await?.batches());
         let newest = self.spot_check(&mut record.log_damage, listed.last().unwrap_or(0)).await?;
         if listed.last() < Some(newest) {
             listed = self.list_log(newest).await?.batches();
         }
-        let stored = listed.difference(&record.log_damage.all());
-        let first_required = self.first_required_batch(self.log_retention().await?, &stored, now_ms).await?;
-        self.build_report(&stored, first_required, &record).await
+        Ok((listed.difference(&record.log_damage.all()), record))
     }
 
     /// Returns the first batch that the log must hold. A retention period excuses a gap only if the batch after it is

@@ -1,5 +1,6 @@
 //! A repository's metadata objects: the log's retention setting, signed heads and changes, and records of restores.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use client::archive::ArchivedRestore;
@@ -11,10 +12,11 @@ use crate::retention::saturating_millis;
 use crate::{Repository, RepositoryFault};
 
 const RETENTION_DIRECTORY: &str = "retention";
-const HEADS_DIRECTORY: &str = "heads";
+pub(crate) const HEADS_DIRECTORY: &str = "heads";
+pub(crate) const SIGNED_CHANGES_DIRECTORY: &str = "changes";
 /// The object with all changes that the governors have signed. The name is the format version.
 const SIGNED_CHANGES_PATH: &str = "changes/1";
-const RESTORES_DIRECTORY: &str = "restores";
+pub(crate) const RESTORES_DIRECTORY: &str = "restores";
 
 /// How long a repository keeps its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,32 +45,40 @@ fn marker_path(directory: &str, (major, minor): (u64, u64)) -> String {
 
 impl Repository {
     /// Returns the stored retention setting of the log (`--keep-log`). A repository with this setting serves as the
-    /// ledger's archive. Without it, the log expires with the snapshots.
+    /// ledger's archive. Without it, the log expires with the snapshots. A corrupt setting counts as `Forever`.
     ///
     /// # Errors
-    /// If the storage fails, or the stored setting is corrupt.
+    /// If the storage fails.
     pub async fn log_retention(&self) -> Result<Option<LogRetention>, RepositoryFault> {
-        let period = |retention_ms| {
-            if retention_ms == 0 {
-                LogRetention::Forever
-            } else {
-                LogRetention::Period(Duration::from_millis(retention_ms))
-            }
-        };
-        Ok(self.list_markers(RETENTION_DIRECTORY).await?.pop().map(|(_, retention_ms)| period(retention_ms)))
+        Ok(self.retention_marker().await?.map(|(_, period_ms)| match period_ms {
+            None | Some(0) => LogRetention::Forever,
+            Some(period_ms) => LogRetention::Period(Duration::from_millis(period_ms)),
+        }))
+    }
+
+    /// Returns the number of the newest retention setting, and its period unless the marker is corrupt. Reading the
+    /// marker verifies its name, so that nobody can shorten the retention without the repository's key.
+    async fn retention_marker(&self) -> Result<Option<(u64, Option<u64>)>, RepositoryFault> {
+        let Some(marker) = self.list_numbered_objects(RETENTION_DIRECTORY).await?.pop() else { return Ok(None) };
+        let content = RepositoryFault::skip_if_corrupt(self.get(&marker_path(RETENTION_DIRECTORY, marker)).await)?;
+        Ok(Some((marker.0, content.map(|_| marker.1))))
     }
 
     /// Records the log's retention, so that a later run without `--keep-log` does not delete the archive.
     ///
     /// # Errors
-    /// If the storage fails, or a previously stored setting is corrupt.
+    /// If the storage fails.
     pub async fn set_log_retention(&self, retention: LogRetention) -> Result<(), RepositoryFault> {
         let retention_ms = if let LogRetention::Period(period) = retention { saturating_millis(period) } else { 0 };
-        match self.list_markers(RETENTION_DIRECTORY).await?.pop() {
-            Some((_, recorded)) if recorded == retention_ms => Ok(()),
+        match self.retention_marker().await? {
+            Some((_, recorded)) if recorded == Some(retention_ms) => Ok(()),
             last => {
                 if last.is_some() {
-                    tracing::warn!(?retention, "the retention of the archive's log has changed");
+                    let keep_log = match retention {
+                        LogRetention::Forever => "forever".to_owned(),
+                        LogRetention::Period(period) => humantime::format_duration(period).to_string(),
+                    };
+                    tracing::warn!(keep_log, "the retention of the archive's log has changed");
                 }
                 self.put_marker(RETENTION_DIRECTORY, (last.map_or(1, |(number, _)| number + 1), retention_ms)).await
             }
@@ -78,9 +88,9 @@ impl Repository {
     /// Lists the restores of the ledger that the archive has recorded, oldest first.
     ///
     /// # Errors
-    /// If the storage fails, or the record of a restore is corrupt.
+    /// If the storage fails.
     pub async fn restores(&self) -> Result<Vec<ArchivedRestore>, RepositoryFault> {
-        let markers = self.list_markers(RESTORES_DIRECTORY).await?.into_iter();
+        let markers = self.list_numbered_objects(RESTORES_DIRECTORY).await?.into_iter();
         Ok(markers
             .map(|(restored_batch, previous_last_batch)| ArchivedRestore {
                 last_surviving_batch: restored_batch,
@@ -93,16 +103,18 @@ impl Repository {
         self.put_marker(RESTORES_DIRECTORY, (restore.last_surviving_batch, restore.last_batch_before_restore)).await
     }
 
+    /// Returns the newest signed head that is intact.
     pub(crate) async fn signed_head(&self) -> Result<Option<SignedHead>, RepositoryFault> {
-        let mut missing = None;
-        // Retry if the signed head is missing, because the writer may replace it between the listing and the read.
-        while let Some(newest) = self.list_numbered_objects(HEADS_DIRECTORY).await?.pop() {
-            match self.get_decoded(&marker_path(HEADS_DIRECTORY, newest)).await {
-                Err(RepositoryFault::ObjectCorrupt(_)) if missing.replace(newest) != Some(newest) => {}
-                read => return read.map(Some),
-            }
+        let mut unreadable = BTreeSet::new();
+        // List again after a failure, because the writer may replace a head between the listing and the read.
+        loop {
+            let heads = self.list_numbered_objects(HEADS_DIRECTORY).await?;
+            let Some(newest) = heads.into_iter().rfind(|head| !unreadable.contains(head)) else { return Ok(None) };
+            match RepositoryFault::skip_if_corrupt(self.get_decoded(&marker_path(HEADS_DIRECTORY, newest)).await)? {
+                None => unreadable.insert(newest),
+                signed => return Ok(signed),
+            };
         }
-        Ok(None)
     }
 
     /// Stores a signed head, and deletes the `previous` head if it is of the same epoch. The last head of each epoch is
@@ -126,24 +138,12 @@ impl Repository {
     }
 
     pub(crate) async fn signed_changes(&self) -> Result<Vec<SignedChange>, RepositoryFault> {
-        match self.get_decoded(SIGNED_CHANGES_PATH).await {
-            Err(RepositoryFault::ObjectCorrupt(_)) => Ok(Vec::new()),
-            changes => changes,
-        }
+        let is_stored = self.fetch_raw(SIGNED_CHANGES_PATH).await?.is_some();
+        if is_stored { self.get_decoded(SIGNED_CHANGES_PATH).await } else { Ok(Vec::new()) }
     }
 
     /// Stores a marker: an empty object whose name encodes `numbers`.
     pub(crate) async fn put_marker(&self, directory: &str, numbers: (u64, u64)) -> Result<(), RepositoryFault> {
         self.put(&marker_path(directory, numbers), Vec::new()).await
-    }
-
-    /// Lists the markers (empty objects whose names encode two numbers) in `directory`. Each marker is also read, so
-    /// that its checksum or authentication tag verifies its name.
-    async fn list_markers(&self, directory: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        let markers = self.list_numbered_objects(directory).await?;
-        for marker in &markers {
-            self.get(&marker_path(directory, *marker)).await?;
-        }
-        Ok(markers)
     }
 }

@@ -63,7 +63,9 @@ impl RecoveryTarget {
 pub async fn restorable_ranges(repository: &Repository) -> Result<Vec<(Head, Head)>, RepositoryFault> {
     let (snapshots, mut ranges) = (repository.snapshots().await?, Vec::<(Head, Head)>::new());
     let Some(oldest) = snapshots.first() else { return Ok(ranges) };
-    let log = repository.log_objects_with(oldest.batch + 1..=u64::MAX).await?;
+    let mut log = repository.log_objects_with(oldest.batch + 1..=u64::MAX).await?;
+    let corrupt = repository.scrub_record().await?.log_damage.corrupt;
+    log.retain(|(first, last)| corrupt.first_missing(*first) <= *last);
     for snapshot in snapshots {
         if ranges.last().is_none_or(|(_, last)| last.batch < snapshot.batch)
             && let Some(manifest) = repository.intact_manifest(&snapshot).await?

@@ -113,6 +113,8 @@ pub struct BackupJob<N> {
     witness_index: AtomicUsize,
     /// Whether retention may have deleted log objects since the last maintenance round.
     has_enforced_retention: AtomicBool,
+    /// Whether the scrub may have deleted the newest signed head, or the governors' changes.
+    needs_signed_head: AtomicBool,
     /// Whether the placeholder object that reserves storage space was deleted because the storage was full. The
     /// placeholder is not recreated, because that would fill the storage again.
     has_released_reserved_space: AtomicBool,
@@ -152,6 +154,7 @@ impl<N: BackupNode> BackupJob<N> {
             archive_role: seams::sync::Mutex::default(),
             witness_index: AtomicUsize::new(0),
             has_enforced_retention: AtomicBool::new(false),
+            needs_signed_head: AtomicBool::new(false),
             has_released_reserved_space: AtomicBool::new(false),
         }
     }
@@ -460,6 +463,7 @@ impl<N: BackupNode> BackupJob<N> {
         let started = self.now();
         self.repository.check_metadata_and_lease().await?;
         let LogBackupCursor { end, last_stored_signed_head: last_signed, .. } = cursor;
+        last_signed.take_if(|_| self.needs_signed_head.swap(false, Ordering::Relaxed));
         let copy = async |node: &N| {
             // Read the signed head before the report, so that the copied log includes the signed head's batch.
             let signed = node.signed_head().await?;

@@ -19,6 +19,7 @@ use crate::damage::{LogDamage, ObjectState};
 use crate::index::IndexSegment;
 use crate::listing::{PAGE_OBJECTS, parse_log_object_name};
 use crate::log::LOG_DIRECTORY;
+use crate::markers::{HEADS_DIRECTORY, RESTORES_DIRECTORY, SIGNED_CHANGES_DIRECTORY};
 use crate::snapshots::CHUNKS_DIRECTORY;
 use crate::{Repository, RepositoryFault};
 
@@ -42,7 +43,7 @@ enum Part {
     Listing,
     Log,
     Index,
-    /// The files of the snapshots, and the provers' checkpoints.
+    /// The files of the snapshots, the provers' checkpoints, and the small records that accompany the log.
     Snapshots,
 }
 
@@ -330,7 +331,14 @@ impl Scrubber {
     async fn verify_next_chunk(&mut self, cursor: &str) -> Result<usize, RepositoryFault> {
         const QUEUE: usize = Part::Snapshots.position();
         let Some(name) = self.queues[QUEUE].front().cloned() else {
-            let mut directories = [CHECKPOINT_CHUNKS_DIRECTORY, CHECKPOINTS_DIRECTORY, CHUNKS_DIRECTORY];
+            let mut directories = [
+                CHECKPOINT_CHUNKS_DIRECTORY,
+                CHECKPOINTS_DIRECTORY,
+                CHUNKS_DIRECTORY,
+                HEADS_DIRECTORY,
+                RESTORES_DIRECTORY,
+                SIGNED_CHANGES_DIRECTORY,
+            ];
             directories.sort_unstable_by_key(|directory| format!("{directory}/"));
             for directory in directories {
                 let page = self.repository.list_page(directory, cursor, None, PAGE_OBJECTS).await?;
@@ -347,8 +355,12 @@ impl Scrubber {
         // Retention may have deleted the object since it was listed.
         let content = self.repository.fetch_raw(&name).await?;
         let size = content.as_ref().map_or(0, Vec::len);
-        if content.is_some_and(|content| self.repository.protection.verify_and_decode(&name, content).is_none()) {
-            tracing::error!(object = name, "deleting a corrupt object, so that the next snapshot stores it again");
+        let is_corrupt = content.is_some_and(|it| self.repository.protection.verify_and_decode(&name, it).is_none());
+        if is_corrupt && name.starts_with(RESTORES_DIRECTORY) {
+            tracing::error!(object = name, "rewriting a corrupt marker, whose name is its only content");
+            self.repository.put(&name, Vec::new()).await?;
+        } else if is_corrupt {
+            tracing::error!(object = name, "deleting a corrupt object, so that the next backup stores it again");
             self.repository.delete(vec![name.clone()]).await?;
             self.check_snapshots().await?;
             self.repository.delete_incomplete_checkpoints().await?;

@@ -14,6 +14,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use tokio::time::{Instant, sleep};
 
 use crate::guards::Safeguard;
+use crate::listing::PAGE_OBJECTS;
 use crate::settings::Bucket;
 use crate::{RepositoryFault, StorageSettings};
 
@@ -83,9 +84,23 @@ impl ObjectStorage for Arc<dyn ObjectStore> {
         until: &'a str,
         limit: usize,
     ) -> StorageFuture<'a, Vec<ObjectMeta>> {
-        let is_in_range = move |object: &ObjectMeta| std::future::ready(Ok(object.location.as_ref() < until));
-        let objects = self.list_with_offset(Some(&directory.into()), &after.into()).try_take_while(is_in_range);
-        async move { Ok(objects.take(limit).try_collect().await?) }.boxed()
+        let mut pages = self.list_with_offset(Some(&directory.into()), &after.into()).try_chunks(PAGE_OBJECTS);
+        async move {
+            let (mut objects, mut has_passed_end) = (Vec::new(), false);
+            // Some S3 servers ignore the offset, or sort a page by time, so filter and sort whole pages.
+            while objects.len() < limit
+                && !has_passed_end
+                && let Some(page) = pages.try_next().await.map_err(|failure| failure.1)?
+            {
+                has_passed_end = page.iter().any(|it| it.location.as_ref() >= until);
+                objects
+                    .extend(page.into_iter().filter(|it| after < it.location.as_ref() && it.location.as_ref() < until));
+            }
+            objects.sort_unstable_by(|one, other| one.location.as_ref().cmp(other.location.as_ref()));
+            objects.truncate(limit);
+            Ok(objects)
+        }
+        .boxed()
     }
 
     fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()> {

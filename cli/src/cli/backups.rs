@@ -403,6 +403,7 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
     )
     .difference(&log);
     let corrupt = proto::convert::batch_set_from_wire(&contents.corrupt);
+    let checkpoints = repository.checkpoints().await?;
     if repository_arguments.json {
         let recovery_point = |head: &Head| json!({ "batch": head.batch, "time": format_log_time(head) });
         let ranges: Vec<_> = ranges
@@ -417,7 +418,12 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
             "keep_ms": contents.keep_log_ms,
             "restores": restores.iter().map(archived_restore_json).collect::<Vec<_>>(),
         });
-        println!("{:#}", json!({ "snapshots": snapshots, "restorable": ranges, "log": log }));
+        let checkpoints = checkpoints.iter().map(|it| json!({ "batch": it.batch, "prover": it.prover.to_string() }));
+        let checkpoints = Vec::from_iter(checkpoints);
+        println!(
+            "{:#}",
+            json!({ "snapshots": snapshots, "restorable": ranges, "log": log, "checkpoints": checkpoints })
+        );
     } else if snapshots.is_empty() {
         println!("the repository has no complete snapshot yet");
     } else {
@@ -431,7 +437,9 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
             }
             (true, Some(keep_ms)) => format!("for {}", humantime::format_duration(Duration::from_millis(keep_ms))),
         };
-        let missing_text = if missing.is_empty() { String::new() } else { format!("; it lacks {missing}") };
+        let expired = BatchSet::from(1..=contents.first_required_batch.unwrap_or(1) - 1);
+        let lost = missing.difference(&expired);
+        let missing_text = if lost.is_empty() { String::new() } else { format!("; it lacks {lost}") };
         let corrupt_text = if corrupt.is_empty() { String::new() } else { format!(" (corrupt: {corrupt})") };
         let line = format!("log: {log}, kept {retention_text}{missing_text}{corrupt_text}");
         // Print the log summary to standard error unless the repository is an archive, because scripts may count the
@@ -440,6 +448,10 @@ async fn list(repository_arguments: &RepositoryArguments) -> Result<(), Reposito
             println!("{line}")
         } else {
             eprintln!("{line}")
+        }
+        let checkpoint_batches = BatchSet::from_iter(checkpoints.iter().map(|it| it.batch..=it.batch));
+        if !checkpoint_batches.is_empty() {
+            eprintln!("prover checkpoints: after {checkpoint_batches}");
         }
         restores.iter().for_each(|restore| println!("{}", format_archived_restore(restore)));
         for (first, last) in &ranges {

@@ -100,9 +100,10 @@ impl BackupProcess {
         damaged
     }
 
-    /// Puts back the damaged objects that have not been replaced, as an operator does from a versioned bucket.
+    /// Puts back the damaged objects that have not been replaced, and restarts a running process, as the runbook says.
     pub fn restore_damaged_objects(&self) {
         self.store.clear_damage();
+        self.mode.send_modify(|_unchanged| {});
     }
 
     pub(super) fn supervise<'a>(&'a self, archive: &'a SimArchive) -> LocalBoxFuture<'a, Infallible> {

@@ -157,6 +157,16 @@ impl ArchivedLedger {
         require(state.earliest_evidence_batch() > head, "pruning does not resume")
     }
 
+    /// Waits until the backup process has reread its whole repository, and has had time for a repair.
+    async fn wait_for_next_scrub(&self) {
+        let metrics = || self.archive.primary.metrics();
+        let (now, deadline) = (metrics().last_log_backup_started_at, Instant::now() + SECOND * 900);
+        while metrics().last_scrub_started_at <= now && Instant::now() < deadline {
+            sleep(SECOND).await;
+        }
+        sleep(SECOND * 10).await;
+    }
+
     /// Makes pruning wait for an archive that has not started, for longer than the retention period.
     async fn make_pruning_wait_for_archive(&mut self) -> ScenarioResult {
         self.configure(Setting::PruneUnarchived(false).change()).await;
@@ -302,7 +312,7 @@ async fn damaged_objects_are_repaired_from_the_nodes(seed: u64) -> ScenarioResul
         {
             require(!ledger.archive.primary.damage_log(batches, damage).await.is_empty(), "no object is damaged")?;
         }
-        sleep(SECOND * 150).await;
+        ledger.wait_for_next_scrub().await;
         let reader = ArchiveReader::new(ledger.archive.repository());
         for batch in 1..=head {
             let found = reader.read_batches_from(batch).await.unwrap_or_default();
@@ -332,7 +342,7 @@ async fn provers_recover_from_their_own_checkpoints_after_old_objects_are_lost(s
         ledger.provers.start_all().await;
         ledger.add_batches(2).await?;
         ledger.check_pruning_resumes().await?;
-        sleep(SECOND * 150).await;
+        ledger.wait_for_next_scrub().await;
         let reported = ledger.archive.primary.metrics().missing_batch_count;
         require(
             reported == lost.count() && reported > 0,

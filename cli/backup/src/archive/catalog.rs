@@ -200,11 +200,15 @@ impl LogCatalog {
         &mut self,
         key: SearchKey,
     ) -> Result<Vec<ArchivedTransaction>, RepositoryFault> {
-        let (hash, mut found) = (key.hash(), BTreeMap::new());
+        let (hash, mut found, mut unreadable) = (key.hash(), BTreeMap::new(), None);
         for extent in self.extents.clone() {
             for range in self.batch_ranges_for_key_hash(extent, hash).await? {
                 let corrupt = || RepositoryFault::ObjectCorrupt(log::log_object_path(range));
-                for record in &self.load_object(range).await?.batches {
+                let Some(object) = RepositoryFault::skip_if_corrupt(self.load_object(range).await)? else {
+                    unreadable = Some(range);
+                    continue;
+                };
+                for record in &object.batches {
                     let keys = SearchKey::keys_in_batch(record).map_err(|_malformed| corrupt())?;
                     for (_, position) in keys.into_iter().filter(|(other, _)| *other == key) {
                         let transaction = ArchivedTransaction::from_batch(record, position).ok_or_else(corrupt)?;
@@ -212,6 +216,13 @@ impl LogCatalog {
                     }
                 }
             }
+        }
+        match unreadable.map(log::log_object_path) {
+            Some(object) if found.is_empty() => return Err(RepositoryFault::ObjectCorrupt(object)),
+            Some(object) => {
+                tracing::warn!(object, "a lost or corrupt object was not searched, and may have further matches")
+            }
+            None => {}
         }
         Ok(found.into_values().collect())
     }
@@ -340,8 +351,11 @@ impl LogCatalog {
         let LogExtent::Indexed(segment) = extent else {
             let range = extent.batch_range();
             if !self.unindexed_entries_by_batch_range.contains_key(&range) {
-                let object = self.load_object(range).await;
-                let entry = IndexEntry::from_object(range, &self.skip_if_damaged(object)?.unwrap_or_default());
+                // Describe a corrupt object as empty, so that only the reads that need its content fail.
+                let Some(object) = RepositoryFault::skip_if_corrupt(self.load_object(range).await)? else {
+                    return Ok([IndexEntry::from_object(range, &LogObject::default())].into());
+                };
+                let entry = IndexEntry::from_object(range, &object);
                 self.unindexed_entries_by_batch_range.insert(range, [entry].into());
             }
             return Ok(Arc::clone(&self.unindexed_entries_by_batch_range[&range]));

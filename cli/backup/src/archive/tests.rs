@@ -175,6 +175,17 @@ async fn the_log_stays_readable_across_index_merges_and_a_search_reads_few_objec
 }
 
 #[tokio::test]
+async fn a_corrupt_object_fails_only_the_reads_that_need_it() {
+    let fixture = Fixture::new().await;
+    fixture.store_batches(1..=30, 10).await;
+    fixture.store.store(&log_object_path((11, 20)), "corrupt".into()).await.unwrap();
+    fixture.assert_readable(&fixture.reader(), 1..=10).await;
+    assert!(fixture.reader().read_batches_from(11).await.is_err());
+    // The key may be in the corrupt object, so the search must not report that it is absent.
+    assert!(fixture.reader().find_transactions(&SearchKey::Reference(reference(Sequence::new(15)))).await.is_err());
+}
+
+#[tokio::test]
 async fn the_index_handles_gaps_overlaps_replaced_objects_and_expiry() {
     let fixture = Fixture::new().await;
     fixture.store_batches(20..=49, 2).await;

@@ -60,7 +60,7 @@ impl<N: BackupNode> BackupJob<N> {
                     prover = %prover.key,
                     address = prover.address,
                     reason = problem.message,
-                    "a prover's checkpoint could not be stored. Check that this process can reach the prover's --http-listen"
+                    "a prover's checkpoint could not be stored. If this persists, check that this process can reach the prover's --http-listen"
                 );
             }
         }

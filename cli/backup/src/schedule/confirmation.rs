@@ -68,6 +68,12 @@ impl<N: BackupNode> BackupJob<N> {
             || is_injected(InjectedBug::SecondRepositoryConfirms);
         let is_ignored = ledger.last_archived_batch.is_some() && !may_confirm;
         self.metrics.send_modify(|metrics| metrics.is_ignored_as_archive = is_ignored);
+        if is_ignored && role.is_single_run {
+            let reason = if identity.is_new { "a first run with --once does not make it" } else { "it is not" };
+            tracing::warn!(
+                "this repository lets the nodes prune nothing, because {reason} the archive. See docs/runbooks/archive.md"
+            );
+        }
         let last_batch = end.head.batch;
         let stored_range =
             self.repository_report.borrow().log.iter().copied().find(|it| (it.first..=it.last).contains(&last_batch));
@@ -76,15 +82,13 @@ impl<N: BackupNode> BackupJob<N> {
             return Ok(());
         };
         if !identity.has_confirmed {
+            tracing::warn!("this repository is becoming the ledger's archive: the nodes will prune what it has stored");
             self.repository.record_confirmation(identity.id).await?;
             self.archive_role.lock().identity = Some(ArchiveIdentity { has_confirmed: true, ..identity });
         }
         let replaced_archive_id = ledger.archive_id.filter(|id| *id != identity.id);
         if archived_batch >= last_batch && ledger.archive_id == Some(identity.id) {
             return Ok(());
-        }
-        if replaced_archive_id.is_some() {
-            tracing::warn!("this repository is replacing the ledger's archive");
         }
         let request = wire::ConfirmArchiveRequest {
             incarnation: report.identity.incarnation.clone().into(),

@@ -129,6 +129,7 @@ impl<N: BackupNode> BackupJob<N> {
         }
         let cost = Box::pin(state.scrubber.step(self.newest_stored_batch())).await?;
         if std::mem::take(&mut state.scrubber.needs_snapshot) {
+            self.needs_signed_head.store(true, Ordering::Relaxed);
             self.snapshot_trigger.notify_one();
         }
         state.scrubber.save(false).await.map(|()| cost)

@@ -104,7 +104,8 @@ impl ArchiveSource {
         cluster: ClusterId,
         is_trusted: impl Fn(&Party) -> bool,
     ) -> anyhow::Result<Replay> {
-        let contents = self.contents().await?;
+        let mut contents = self.contents().await?;
+        contents.batches = contents.batches.intersection(&self.archive.intact_batches().await?);
         let first_retained =
             self.nodes.as_ref().map_or(u64::MAX, |(_, coverage)| coverage.earliest_batch_with_evidence);
         let last_needed = batch.min(first_retained).saturating_sub(1);

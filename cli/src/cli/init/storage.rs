@@ -208,8 +208,20 @@ impl DeploymentStorage {
         if let Some((provers, location)) = self.provers.as_ref().zip(deployment.backup_bucket_url()) {
             warnings.extend(provers.warnings(deployment));
             if provers.settings.endpoint(location) != self.settings.endpoint(location) {
-                warnings.push("--archive-env and --backup-env name different endpoints: each file needs all settings of the storage".to_owned());
+                warnings.push(
+                    "--archive-env and --backup-env name different endpoints: each file needs all settings of the storage"
+                        .to_owned(),
+                );
             }
+        }
+        let has_readers =
+            self.user == StorageUser::Backups && deployment.has_archive() && deployment.backup_bucket_url().is_some();
+        if has_readers && self.for_provers().settings.variables() == self.settings.variables() {
+            warnings.push(
+                "the provers get the backup process's credentials, and could delete the archive: pass read-only ones with \
+                 --archive-env"
+                    .to_owned(),
+            );
         }
         warnings
     }

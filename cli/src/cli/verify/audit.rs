@@ -124,7 +124,8 @@ impl VerifyLedgerArguments {
         let (update, offline_head) = match (&client, &source) {
             (Some(client), _) => (trust_context.update_trust_file(client).await?, None),
             (None, Some(source)) => {
-                (None, Some(trust_context.update_from_archive(source).await.map_err(simplify_archive_error)?))
+                let (update, head) = trust_context.update_from_archive(source).await.map_err(simplify_archive_error)?;
+                (update, Some(head))
             }
             (None, None) => (None, None),
         };

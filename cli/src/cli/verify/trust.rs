@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use checker::Attestation;
 use clap::Args;
 use client::trust::{Acceptance, HeadComparison, Trust, TrustFile, TrustUpdate, TrustedProvers};
@@ -168,23 +168,35 @@ impl TrustContext {
 
     /// Follows the archive's signed head and key changes, and returns the newest signed head that the archive's log
     /// reaches.
-    pub(super) async fn update_from_archive(&mut self, source: &ArchiveSource) -> anyhow::Result<SignedHead> {
+    pub(super) async fn update_from_archive(
+        &mut self,
+        source: &ArchiveSource,
+    ) -> anyhow::Result<(Option<TrustUpdate>, SignedHead)> {
         let signed = source.signed_head(1).await?;
         self.assumptions.add(format!(
             "that no restore has undone batch {} (checking this requires a running node)",
             signed.head.batch
         ));
-        let Some(known) = self.file().map(TrustFile::trust) else { return Ok(signed) };
-        let trust =
-            known.updated_from_archive(&*source.archive, &signed, source.archive.signed_changes().await?).await?;
+        let Some(known) = self.file().map(TrustFile::trust) else { return Ok((None, signed)) };
+        let changes = source.archive.signed_changes().await?;
+        let (trust, update) = known.updated_from_archive(&*source.archive, &signed, changes).await.map_err(|fault| {
+            anyhow!(
+                "{fault}\nNo node was used, so the trust file can follow only the governors' changes that the archive has \
+                 stored. It must not be newer than a restore that has replaced this archive (docs/runbooks/archive.md)"
+            )
+        })?;
         if trust.fingerprint() != known.fingerprint() {
             self.assume_intended_changes(&trust);
+        }
+        for newer in trust.uncompared().iter().filter(|it| it.head != signed.head) {
+            self.assumptions
+                .add(format!("that the trust file's head of batch {} belongs to this ledger", newer.head.batch));
         }
         let (newest, is_archived) =
             (trust.newest().clone(), source.contents().await?.batches.contains(trust.newest().head.batch));
         self.archive_trust = Some(Box::new(trust));
         if is_archived {
-            return Ok(newest);
+            return Ok((update, newest));
         }
         let (known, archived) = (newest.head.batch, signed.head.batch);
         eprintln!(
@@ -193,7 +205,7 @@ impl TrustContext {
         self.assumptions.add(format!(
             "that batch {known} of the trust file continues this history (the archive does not have it)"
         ));
-        Ok(signed)
+        Ok((update, signed))
     }
 
     fn assume_intended_changes(&mut self, trust: &Trust) {

@@ -269,10 +269,13 @@ async fn damage_is_repaired_from_a_snapshot_or_else_survived_with_a_stored_check
     let mut content = fs::read(&oldest).unwrap();
     content[100] ^= 1;
     fs::write(&oldest, &content).unwrap();
+    let records = ["venue/retention", "venue/heads"].map(|directory| objects(&runner, directory).pop().unwrap());
+    records.iter().for_each(|record| fs::write(record, "corrupt").unwrap());
     let audit = "verify ledger --trust trust.toml --archive venue";
     assert!(!runner.try_exec('a', audit).await.status.success());
     let backups = start_backups().await;
     eventually(|| async { runner.try_exec('a', audit).await.status.success().then_some(()) }).await;
+    eventually(|| async { fs::read(&records[1]).ok().is_none_or(|content| content != b"corrupt").then_some(()) }).await;
     backups.stop().await;
 
     // This run stores a recent checkpoint. The batches after the first snapshot are in no other snapshot.
@@ -287,6 +290,8 @@ async fn damage_is_repaired_from_a_snapshot_or_else_survived_with_a_stored_check
     let _prover = runner.spawn_fresh_prover('a', &format!(" --archive {}", runner.path_string("venue")));
     let newest = runner.commit_expiring_transaction('a').await;
     runner.wait_for_batch('a', "/proofs/attested_batch", newest).await;
+    // The audit must notice the loss before any backup process has.
+    runner.exec_ok('a', &format!("{audit} --from {newest}")).await;
     runner.exec_ok('a', "backups run venue --once").await;
     assert_ne!(runner.exec_json('a', "backups list venue").await["log"]["missing"], json!([]));
     assert!(!runner.try_exec('a', audit).await.status.success());

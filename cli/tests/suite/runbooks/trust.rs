@@ -295,6 +295,13 @@ async fn a_trust_file_accepts_a_restore_once_the_governors_have_approved_it() {
     sign_and_submit(&runner, "void.txt").await;
     commit_sample_transaction(&runner.client("a")).await;
     run_ok(&runner, "trust init").await;
+    std::fs::copy(runner.path("trust.toml"), runner.path("stale.toml")).unwrap();
+    // Record a head in the second trust file without comparing it, as the verification of a receipt does.
+    run_ok(&runner, "wallet --key payer.key keygen").await;
+    let issued = run_json(&runner, "wallet --key payer.key issue GOLD 1").await;
+    let id = issued["transaction"].as_str().unwrap();
+    run_ok(&runner, &format!("wallet --key payer.key receipt {id} --output undone.json")).await;
+    run_ok(&runner, "verify receipt undone.json --trust stale.toml").await;
     let backup_report = run_json(&runner, "verify backup backup").await;
     assert_eq!(backup_report["has_trusted_head"], false);
     node.stop().await;
@@ -318,4 +325,10 @@ async fn a_trust_file_accepts_a_restore_once_the_governors_have_approved_it() {
         (&json!("restored"), &backup_report["head"]["batch"])
     );
     assert_eq!((&verified["transactions"], &verified["governors_trusted"]), (&json!(2), &json!(true)));
+
+    // An audit without nodes follows the same signed changes, and also reports the discarded head.
+    run_ok(&runner, "backups run archive --once").await;
+    let offline = run_json(&runner, "verify ledger --trust stale.toml --archive archive --offline").await;
+    let update = &offline["trust_update"];
+    assert!(update["continuity"] == "restored" && update["lost_heads"][0].is_object(), "{offline}");
 }

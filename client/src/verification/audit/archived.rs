@@ -156,8 +156,8 @@ impl<'a> ArchiveAudit<'a> {
                 None => format!("the archive does not have {unavailable_batches}"),
             };
             let message = format!(
-                "{cause}. `seriatim backups run --keep-log` copies them if a snapshot has them. Otherwise, start from a \
-                 checkpoint, with --from or --replay-copy. See docs/runbooks/archive.md"
+                "{cause}. If they have expired or cannot be repaired, pass --from with a batch after one of the checkpoints \
+                 that `seriatim backups list` shows, or pass --replay-copy. See docs/runbooks/archive.md"
             );
             return Err(Problem::new(ProblemKind::PositionUnavailable, message));
         }

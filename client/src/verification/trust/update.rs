@@ -210,17 +210,8 @@ impl Trust {
             applied_changes.check_epoch(&new_head.head)?;
         }
         next.expire_retired_keys_at_head(&new_head.head);
-        let mut update = TrustUpdate {
-            differences: self.keys.differences(&next.keys),
-            previous: self.newest_head.head,
-            continuity,
-            compared: 0,
-            lost: Vec::new(),
-            pruned: Vec::new(),
-            warnings,
-        };
-        next.compare_queued_heads(&node, acceptance, &mut update).await?;
-        Ok((next, update))
+        let update = next.compare_queued_heads(self, ProofSource::Nodes(&node), acceptance, continuity).await?;
+        Ok((next, TrustUpdate { warnings, ..update }))
     }
 
     /// Returns this state as updated from an archive instead of from the nodes. `signed` is the archive's newest signed
@@ -236,12 +227,12 @@ impl Trust {
         archive: &dyn LogArchive,
         signed: &SignedHead,
         mut changes: Vec<SignedChange>,
-    ) -> Result<Self, TrustFault> {
+    ) -> Result<(Self, Option<TrustUpdate>), TrustFault> {
         self.check_same_ledger(&signed.head)?;
         let (mut next, newest) = (self.clone(), &self.newest_head.head);
         // A restore can lead to a lower batch number, but never to an earlier log time.
         if (signed.head.log_time, signed.head.batch) <= (newest.log_time, newest.batch) {
-            return next.observe(signed).map(|_| next);
+            return next.observe(signed).map(|_| (next, None));
         }
         changes.retain(|it| it.change.epoch < signed.head.epoch);
         let is_known = changes.last().is_none_or(|last| self.change_hashes().last() == Some(&last.change.hash()));
@@ -253,11 +244,16 @@ impl Trust {
         let discontinuities = next.apply_approved_keys(&reported, &signed.head, None)?;
         let new_head = next.with_trusted_signatures(signed)?;
         if discontinuities.restored_head.is_some() { &next } else { self }.ensure_head_not_discarded(&new_head.head)?;
-        next.advance_newest_head(ProofSource::Archive(archive), &new_head, &discontinuities, Acceptance::default())
-            .await?;
+        let (proofs, acceptance) = (ProofSource::Archive(archive), Acceptance::default());
+        let continuity = next.advance_newest_head(proofs, &new_head, &discontinuities, acceptance).await?;
         next.applied_governed_changes.as_ref().map_or(Ok(()), |applied| applied.check_epoch(&new_head.head))?;
         next.expire_retired_keys_at_head(&new_head.head);
-        Ok(next)
+        // A head that is newer than the archive cannot be compared with it.
+        let is_newer = |it: &mut SignedHead| it.head.log_time > new_head.head.log_time;
+        let newer_heads: Vec<_> = next.heads_awaiting_consistency_proof.extract_if(.., is_newer).collect();
+        let update = next.compare_queued_heads(self, proofs, acceptance, continuity).await?;
+        next.heads_awaiting_consistency_proof = newer_heads;
+        Ok((next, Some(update)))
     }
 
     /// Polls `node` until it serves a head that enough trusted nodes have signed. The head must be at least as new as
@@ -341,19 +337,27 @@ impl Trust {
         Ok(continuity)
     }
 
-    /// Checks each head that was observed offline for consistency with the newest head, and records the results in
-    /// `update`.
+    /// Checks each head that was observed offline for consistency with the newest head, and summarises the
+    /// update since the state `before`.
     async fn compare_queued_heads(
         &mut self,
-        node: &Client,
+        before: &Self,
+        proofs: ProofSource<'_>,
         acceptance: Acceptance,
-        update: &mut TrustUpdate,
-    ) -> Result<(), TrustFault> {
+        continuity: Continuity,
+    ) -> Result<TrustUpdate, TrustFault> {
+        let mut update = TrustUpdate {
+            differences: before.keys.differences(&self.keys),
+            previous: before.newest_head.head,
+            continuity,
+            compared: 0,
+            lost: Vec::new(),
+            pruned: Vec::new(),
+            warnings: Vec::new(),
+        };
         let (waiting, newest) = (std::mem::take(&mut self.heads_awaiting_consistency_proof), self.newest_head.clone());
-        let pending: FuturesOrdered<_> = waiting
-            .iter()
-            .map(|known| check_head_consistency(ProofSource::Nodes(node), &known.head, &newest.head))
-            .collect();
+        let pending: FuturesOrdered<_> =
+            waiting.iter().map(|known| check_head_consistency(proofs, &known.head, &newest.head)).collect();
         let results: Vec<_> = pending.collect().await;
         for (known, consistency) in waiting.iter().zip(results) {
             match consistency? {
@@ -371,7 +375,7 @@ impl Trust {
                 }
             }
         }
-        Ok(())
+        Ok(update)
     }
 
     /// Returns whether the log that `head` commits to is a prefix of the trusted log. The head need not be signed, so

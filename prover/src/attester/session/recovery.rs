@@ -91,9 +91,9 @@ impl LedgerFollower {
         }
         let failures: String = self.recovery.failure_messages.iter().map(|failure| format!(". {failure}")).collect();
         Err(SessionEnd::HistoryUnavailable(format!(
-            "{pruned}. A prover that starts after history was pruned needs a prover checkpoint or the archive. Restart it \
+            "{pruned}{failures}. A prover that starts after history was pruned needs a prover checkpoint or the archive. Restart it \
              with --peers or --archive, or download a checkpoint from another prover of this ledger (GET /v1/replay-copy \
-             at its HTTP address) and pass --replay-copy FILE{failures}"
+             at its HTTP address) and pass --replay-copy FILE"
         )))
     }
 

@@ -17,6 +17,8 @@ const START_BACKUP_REMEDY: &str =
 /// The age of a part's last verification above which `doctor` advises. It is the default retention of snapshots, from
 /// which the log can be repaired.
 const SCRUB_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
+/// The conditions of the backup process that the `archive` check reports as advice.
+const ARCHIVE_ADVICE: [&str; 2] = ["not_the_archive", "retention_unconfirmed"];
 const FIX_BACKUP_REMEDY: &str = "follow the remedy under `backup`";
 
 /// Selects the most relevant of the backup reports that the nodes hold. Reports are ranked by whether the backup
@@ -71,12 +73,11 @@ pub(super) fn check_backup(inputs: &CheckInputs<'_>) -> CheckResult {
             outcome.add_finding(format!("the backup process has not reported for {report_age}"), START_BACKUP_REMEDY);
         }
         Some((_, Some(health))) => {
-            for condition in health.conditions.iter().filter(|it| Check::for_health_condition(&it.name).is_some()) {
-                let add = match condition.name.as_str() {
-                    "not_the_archive" | "retention_unconfirmed" => CheckResult::add_advice,
-                    _ => CheckResult::add_finding,
-                };
-                add(&mut outcome, format!("backup process: {}", condition.message), condition_remedy(&condition.name));
+            let is_finding =
+                |name: &str| Check::for_health_condition(name).is_some() && !ARCHIVE_ADVICE.contains(&name);
+            for condition in health.conditions.iter().filter(|it| is_finding(&it.name)) {
+                outcome
+                    .add_finding(format!("backup process: {}", condition.message), condition_remedy(&condition.name));
             }
         }
     }
@@ -148,6 +149,11 @@ pub(super) fn check_archive(inputs: &CheckInputs<'_>) -> CheckResult {
                 "repair the archive, or continue it after a restore (docs/runbooks/archive.md). If the batches are gone for good, accept this check",
             );
         }
+    }
+    let conditions =
+        most_relevant_backup_report(state).and_then(|it| it.health.as_ref()).into_iter().flat_map(|it| &it.conditions);
+    for condition in conditions.filter(|it| ARCHIVE_ADVICE.contains(&it.name.as_str())) {
+        outcome.add_advice(format!("backup process: {}", condition.message), condition_remedy(&condition.name));
     }
     let oldest_scrub = contents.scrubs.iter().map(|scrub| scrub.verified_ms).min().filter(|time| *time > 0);
     if oldest_scrub.is_some_and(|time| age(time, inputs.now) > SCRUB_AGE_MAX) {

@@ -146,7 +146,7 @@ impl AuditSummary {
             .filter(|batch| archived_restores.iter().all(|restore| restore.last_surviving_batch != *batch))
             .map(|batch| {
                 let line = format!(
-                    "restored: to batch {batch}; only the previous repository shows which batches that discarded"
+                    "restored: to batch {batch}; only the previous repository shows which batches were discarded"
                 );
                 (line, json!({ "restored_batch": batch, "discarded": null }))
             });
