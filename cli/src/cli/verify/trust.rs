@@ -172,7 +172,12 @@ impl TrustContext {
         &mut self,
         source: &ArchiveSource,
     ) -> anyhow::Result<(Option<TrustUpdate>, SignedHead)> {
-        let signed = source.signed_head(1).await?;
+        let signed = match (source.archive.signed_head().await?, self.file()) {
+            (Some(signed), _) => signed,
+            // Without an intact head in the archive, the audit can still reach the trust file's.
+            (None, Some(file)) => file.trust().newest().clone(),
+            (None, None) => source.signed_head(1).await?,
+        };
         self.assumptions.add(format!(
             "that no restore has undone batch {} (checking this requires a running node)",
             signed.head.batch
