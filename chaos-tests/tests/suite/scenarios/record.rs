@@ -342,7 +342,18 @@ async fn provers_recover_from_their_own_checkpoints_after_old_objects_are_lost(s
         ledger.provers.start_all().await;
         ledger.add_batches(2).await?;
         ledger.check_pruning_resumes().await?;
+        // A key without a predecessor must not adopt another prover's checkpoint, because both provers must agree.
+        let key = SigningKey::from_seed([9; 32]);
+        ledger.configure(ConfigurationChange::AddProvers(vec![key.party()])).await;
+        ledger.provers.stop(NEW_PROVER).await;
+        ledger.provers.with_setup(NEW_PROVER, |setup| {
+            setup.replace_disk(None);
+            setup.options.key = key;
+        });
+        ledger.provers.start(NEW_PROVER).await;
         ledger.wait_for_next_scrub().await;
+        let metrics = ledger.provers.metrics(NEW_PROVER).unwrap();
+        require(metrics.stuck_reason.is_some() && metrics.attestation_count == 0, "a foreign checkpoint is used")?;
         let reported = ledger.archive.primary.metrics().missing_batch_count;
         require(
             reported == lost.count() && reported > 0,
