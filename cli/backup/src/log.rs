@@ -167,14 +167,30 @@ pub(crate) async fn records_after(
     if report.head.cluster != last_stored.cluster || report.head.batch < last_stored.batch {
         return Err(fork_error());
     }
-    let mut records = node
-        .stream_batches(last_stored.batch.max(1))
-        .await
-        .map_err(|problem| map_unavailable_to_log_gap(problem, last_stored.batch))?;
-    if last_stored.batch > 0 && next_record(&mut records, last_stored.batch).await?.head != *last_stored {
-        return Err(fork_error());
+    // Report a fork only if two reads agree, because one read may have been corrupted in transit.
+    let mut different_head = None;
+    for _ in 0..2 {
+        let mut records = node
+            .stream_batches(last_stored.batch.max(1))
+            .await
+            .map_err(|problem| map_unavailable_to_log_gap(problem, last_stored.batch))?;
+        if last_stored.batch == 0 {
+            return Ok(records);
+        }
+        let head = next_record(&mut records, last_stored.batch).await?.head;
+        if head == *last_stored {
+            return Ok(records);
+        }
+        if different_head.replace(head) == Some(head) {
+            return Err(fork_error());
+        }
     }
-    Ok(records)
+    let message = format!(
+        "{} serves varying copies of batch {}: check its memory and network",
+        node.address(),
+        last_stored.batch
+    );
+    Err(Problem::new(ProblemKind::DoubtfulAnswer, message).into())
 }
 
 pub(crate) fn map_unavailable_to_log_gap(problem: Problem, batch: u64) -> RepositoryFault {
