@@ -57,7 +57,13 @@ impl LiveNemesis<'_> {
     pub(super) async fn fill_disk(&mut self) -> anyhow::Result<String> {
         let slot = self.random_member()?;
         self.cluster.nodes[slot].disk.fill()?;
-        let under_load = self.check_keeps_running(slot).await;
+        // A write that precedes the node's next measurement finds no space, and the node then exits by design.
+        let has_lost_race = self.await_exit(slot, Duration::from_secs(1)).await.is_some();
+        let under_load = match self.cluster.nodes[slot].process.log_tail() {
+            _ if !has_lost_race => self.check_keeps_running(slot).await,
+            log if log.contains("no space left") => Ok(()),
+            log => Err(anyhow::anyhow!("n{} exited: {log}", slot + 1)),
+        };
         self.cluster.nodes[slot].process.kill_if_running().await;
         self.cluster.start_node(slot)?;
         let at_start = self.check_keeps_running(slot).await;
@@ -68,8 +74,9 @@ impl LiveNemesis<'_> {
         let time_limit = READY_TIMEOUT + self.cluster.state_transfer_timeout().await;
         anyhow::ensure!(self.cluster.await_ready_node(slot, time_limit).await, "n{} did not catch up", slot + 1);
         Ok(format!(
-            "{} kept running while its disk was full, and caught up once space was freed",
-            node_names(&[slot])
+            "{} {} while its disk was full, and caught up once space was freed",
+            node_names(&[slot]),
+            if has_lost_race { "exited at once, but restarted" } else { "kept running" }
         ))
     }
 
