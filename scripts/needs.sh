@@ -1,6 +1,8 @@
 # Sourced by ./test: probes what tests declare with `#[ignore = "needs ..."]`. A test whose requirement is missing counts as skipped.
 
 export PATH="$PATH:$cache_dir-rclone/bin"
+# Debian keeps PostgreSQL's server programs outside the path.
+for folder in /usr/lib/postgresql/*/bin; do [ ! -d "$folder" ] || PATH="$PATH:$folder"; done
 if [ -n "${SERIATIM_TEST_DATA:-}" ]; then
     # Tests run in their crates' directories, so the path has to be absolute.
     SERIATIM_TEST_DATA=$(cd "$SERIATIM_TEST_DATA" && pwd) || stop "SERIATIM_TEST_DATA is not a directory: correct it or unset it"
@@ -16,10 +18,11 @@ require() { "${@:2}" >/dev/null 2>&1 || echo "$1"; }
 # missing NEED: prints what to install, or nothing if this machine has it. lab/architecture reads the labels.
 missing() {
     case "$1" in
-    curl | jq | nginx | node | npm | npx | openssl | prometheus | tmux | xmllint | xxd) require "$1" has_program "$1" ;;
+    curl | go | jq | nginx | node | npm | npx | openssl | prometheus | tmux | xmllint | xxd) require "$1" has_program "$1" ;;
     bitcoin-block) require "the Bitcoin block in SERIATIM_TEST_DATA (CONTRIBUTING.md)" has_data bitcoin-block-574200.raw ;;
     cpu-cgroup) require "a writable cgroup CPU controller" may_limit_cpu ;;
     iso20022-schemas) require "iso20022 in SERIATIM_TEST_DATA (CONTRIBUTING.md)" has_data iso20022 ;;
+    postgresql) require "PostgreSQL" eval 'has_program initdb && has_program psql' ;;
     python-sdk) require "Python 3.10 or newer" python3 -c 'import sys; sys.exit(sys.version_info < (3, 10))' ;;
     python3-gevent) require python3-gevent /usr/bin/python3 -c 'import gevent, sys; sys.exit(sys.version_info < (3, 10))' ;;
     python3-venv) require python3-venv python3 -c 'import ensurepip, venv' ;;

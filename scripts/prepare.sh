@@ -109,7 +109,7 @@ rocksdb_pieces() {
 install_what_tests_use() {
     if command -v apt-get >/dev/null && [ "$(id -u)" -eq 0 ]; then
         (apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
-            cvc5 iproute2 iptables jq libxml2-utils nginx-light openssl procps prometheus python3-gevent python3-venv softhsm2 strace tmux xxd z3 "$@" >/dev/null) >&2 || true
+            cvc5 golang-go iproute2 iptables jq libxml2-utils nginx-light openssl postgresql procps prometheus python3-gevent python3-venv softhsm2 strace tmux xxd z3 "$@" >/dev/null) >&2 || true
     fi
     # Debian 12 has no actionlint, and its rclone is too old to be an S3 server.
     local tool

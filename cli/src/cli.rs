@@ -10,6 +10,7 @@ mod doctor;
 pub mod demo;
 pub mod bench;
 mod wallet;
+mod changes;
 mod admin;
 mod backups;
 mod restore;
@@ -88,6 +89,8 @@ enum CliCommand {
     Replay(HarnessArguments),
     /// Issue, transfer and swap assets with one party's key
     Wallet(Box<wallet::WalletArguments>),
+    /// Print the ledger's changes as JSON lines, for a database or a message queue
+    Changes(Box<changes::ChangesArguments>),
     /// Inspect and administer a cluster
     Admin(admin::AdminArguments),
     /// Back up continuously, list backups, and find transactions in the archive
@@ -185,6 +188,7 @@ impl Cli {
             CliCommand::Desk(args) => args.run().await,
             CliCommand::Dev(arguments) => Box::pin(dev::run(arguments)).await,
             CliCommand::Wallet(arguments) => wallet::run(*arguments).await,
+            CliCommand::Changes(arguments) => Box::pin(changes::run(*arguments)).await,
             CliCommand::Demo(arguments) => demo::run(arguments).await,
             CliCommand::Bench(command) => run_until_signal(Box::pin(bench::run(command))).await,
             CliCommand::Admin(arguments) => admin::run(arguments).await,

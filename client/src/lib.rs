@@ -32,6 +32,17 @@ pub mod settle;
 #[doc(hidden)]
 pub mod example;
 
+/// The parts of the SDK's implementation that the desk and the command line share. They are not part of the released
+/// SDK.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::funding::strategy::unbatched::{redeem, settle_before, settle_jointly};
+    pub use crate::settle::archived::ArchivedEvents;
+    pub use crate::settle::connection::ledger_over;
+    pub use crate::settle::events::PARTIES_MAX;
+    pub use crate::settle::write::check_not_after;
+}
+
 pub use connection::access::Access;
 pub use connection::api::{
     AttestationStream, BatchStream, ChangeStream, EventStream, EvidenceStream, LedgerApi, UpdateStream,

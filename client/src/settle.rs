@@ -26,22 +26,26 @@
 mod error;
 mod amount;
 mod settlement;
-mod connection;
+pub(crate) mod connection;
 mod account;
 mod signing;
 mod reference_queue;
-mod write;
+pub(crate) mod write;
 mod referenced;
 mod payments;
 mod trade;
 mod proposals;
 mod holds;
+mod transfers;
+mod expiry;
 mod swaps;
 mod keys;
 mod reads;
 mod cursor;
 mod feed;
-mod events;
+mod event_details;
+pub(crate) mod events;
+pub(crate) mod archived;
 mod balances;
 mod proof;
 
@@ -58,6 +62,7 @@ pub use settlement::{Kind, Settlement, State, Transfer};
 pub use signing::signer_refusal;
 pub use swaps::SwapStep;
 pub use trade::Trade;
+pub use transfers::Legs;
 
 /// The maximum number of concurrent lookups in one call, equal to the size of a page of proposals.
 const CONCURRENT_LOOKUPS_MAX: usize = 1_000;

@@ -4,20 +4,25 @@
 //! at_most_once ─► attempt: funding ─► Write::sign ─► submit, and rebuild_if_outdated
 //!        └──────► lookup ─► Content::repeats ─► the original, or a conflict
 //! ```
-//! Each kind of write is a variant of [`Write`]. Callers supply their lookup, funding and signer. This module serves
-//! the workspace's own crates, and is not part of the released SDK.
+//! Each kind of write that one party makes is a variant of [`Write`], and a [`JointWrite`] has several payers. Callers
+//! supply their lookup, funding and signer. This module serves the workspace's own crates, and is not part of the
+//! released SDK.
 
 pub(crate) mod legs;
 pub(crate) mod request;
 mod content;
+mod joint;
 mod kinds;
 mod send;
+mod housekeeping;
 mod at_most_once;
 
 pub(crate) use at_most_once::look_up_reference_with;
 pub use at_most_once::{FirstStep, WriteSteps, at_most_once, look_up_reference};
-pub use content::{Content, have_same_legs};
-pub(crate) use content::{fetch_body, is_redemption};
+pub(crate) use content::fetch_body;
+pub use content::{Content, REDEMPTION_NONCE, have_same_legs, is_redemption};
+pub use housekeeping::{EXPIRY_ROUND_DURATION_MIN, merge_positions, release_if_long_expired};
+pub use joint::{JointWrite, NetDebts, check_transfer_legs, net_debts};
 pub use kinds::Write;
 pub(crate) use send::resolve_while;
 pub use send::{rebuild_if_outdated, sign};

@@ -10,6 +10,7 @@ pub(crate) mod results;
 pub(crate) mod mappings;
 mod settlements;
 mod events;
+mod changes;
 pub(crate) mod parties;
 mod statements;
 pub(crate) mod assets;
@@ -58,6 +59,9 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/mappings", get(mappings::list_mappings).post(mappings::save_mapping))
         .route("/v1/mappings/{name}", get(mappings::get_mapping).delete(mappings::remove_mapping))
         .route("/v1/events", get(events::watch_events))
+        .route("/v1/changes", get(changes::list_changes))
+        .route("/v1/balances", get(changes::list_balances))
+        .route("/v1/parties/{party}/merge", post(parties::merge_positions))
         .route("/v1/parties", get(parties::list_parties).post(parties::add_party))
         .route("/v1/parties/{party}/balances", get(parties::get_balances))
         .route("/v1/parties/{party}/statement", get(statements::get_statement))

@@ -150,5 +150,10 @@ pub fn request_limits() -> Vec<Limit> {
             value: Count(proto::convert::REFERENCES_PER_LOOKUP_MAX),
             description: "References per lookup",
         },
+        Limit {
+            name: "read_credentials_max",
+            value: Count(api::reader::READ_CREDENTIALS_MAX),
+            description: "Read credentials per request (a desk on a private ledger serves one party fewer)",
+        },
     ]
 }

@@ -4,6 +4,7 @@
 //! is updated from their events, and compared with the SDK's balances and the parties' unspent outputs. After a
 //! restore, all clients reconnect, and the local copy is retained.
 
+mod desk_mirror;
 mod mirror;
 mod writers;
 
@@ -123,9 +124,12 @@ impl FirmState {
         }
     }
 
+    async fn connect(&self) -> Result<Ledger, Error> {
+        Ledger::builder(self.ledger_name).timeout(CALL_TIMEOUT).client(&self.configure_client).connect().await
+    }
+
     async fn connect_and_work(self: &Arc<Self>) -> anyhow::Result<()> {
-        let ledger =
-            Ledger::builder(self.ledger_name).timeout(CALL_TIMEOUT).client(&self.configure_client).connect().await?;
+        let ledger = self.connect().await?;
         let accounts = try_join_all(self.keys.clone().map(|key| ledger.account(key))).await?;
         let asset = accounts[0].define_asset("BOOKS", "Books", 0).await?;
         let session = Session { firm: Arc::clone(self), ledger, accounts, asset };
@@ -136,6 +140,9 @@ impl FirmState {
                     self.rng.pick(&WriteKind::ALL).filter(|_| !self.is_stopping.load(Ordering::Relaxed))
                 {
                     self.record_error_and_pause(writers.write(*kind).await).await;
+                    if self.rng.chance(100) {
+                        self.record_error_and_pause(session.reconcile_desk(&writers.desk).await).await;
+                    }
                 }
             }))
             .await;
@@ -143,6 +150,12 @@ impl FirmState {
                 while let failed @ Err(_) = writers.write(kind).await {
                     self.record_error_and_pause(failed).await;
                 }
+            }
+            while let failed @ Err(_) = writers.ensure_holds_released().await {
+                self.record_error_and_pause(failed).await;
+            }
+            while let failed @ Err(_) = session.reconcile_desk(&writers.desk).await {
+                self.record_error_and_pause(failed).await;
             }
             has_written.store(true, Ordering::Relaxed);
             Ok(())

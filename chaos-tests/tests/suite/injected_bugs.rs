@@ -273,7 +273,10 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::CursorSkipsRestOfBatch
         | InjectedBug::PaymentWithoutReference => None,
         // The bookkeeping workload detects these bugs. See `BOOKKEEPING_BUGS`.
-        InjectedBug::ChangeWithoutEvent | InjectedBug::BalanceCursorReadFirst => None,
+        InjectedBug::ChangeWithoutEvent
+        | InjectedBug::BalanceCursorReadFirst
+        | InjectedBug::CaptureOmitsOnwardLeg
+        | InjectedBug::ExpiredHoldLeftLocked => None,
         // The simulated attacker exposes these bugs. See `GOVERNANCE_BUGS`.
         InjectedBug::UnsignedChangeApplied
         | InjectedBug::OneGovernorSuffices
@@ -364,7 +367,9 @@ fn swap_search(
 }
 
 /// Bugs that the bookkeeping workload must detect, each with the expected properties and message.
-const BOOKKEEPING_BUGS: [(InjectedBug, &[Property], &str); 2] = [
+const BOOKKEEPING_BUGS: [(InjectedBug, &[Property], &str); 4] = [
+    (InjectedBug::CaptureOmitsOnwardLeg, &[Property::AsInstructed], "no write has requested"),
+    (InjectedBug::ExpiredHoldLeftLocked, &[Property::Recovery], "an abandoned hold is still locked"),
     (InjectedBug::ChangeWithoutEvent, &[Property::Balances], "add up to"),
     (InjectedBug::BalanceCursorReadFirst, &[Property::Balances], "but its balance is"),
 ];

@@ -15,11 +15,12 @@ use futures::FutureExt;
 use ledger::batch::BatchRecord;
 use ledger::coverage::BatchSet;
 use ledger::merkle::assembly::{Subtree, SubtreeHashes};
+use ledger::{Body, TransactionId};
 use proto::{Problem, ProblemKind};
 use tokio::sync::Mutex;
 
 use crate::store::StorageFuture;
-use crate::{Repository, RepositoryFault};
+use crate::{Repository, RepositoryFault, SearchKey};
 use catalog::LogCatalog;
 pub use search::ArchivedTransaction;
 
@@ -83,6 +84,11 @@ impl LogArchive for ArchiveReader {
 
     fn read_batches_from(&self, first: u64) -> ArchiveReadFuture<'_, Vec<BatchRecord>> {
         self.read_with_refresh(move |catalog| catalog.read_batches_from(first).boxed()).boxed()
+    }
+
+    fn read_transaction(&self, id: TransactionId) -> ArchiveReadFuture<'_, Option<Body>> {
+        async move { Ok(self.find_transactions(&SearchKey::Transaction(id)).await?.first().and_then(|it| it.body())) }
+            .boxed()
     }
 
     fn read_attestations(&self, first: u64, last: u64) -> ArchiveReadFuture<'_, Vec<Numbered>> {

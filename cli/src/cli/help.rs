@@ -12,7 +12,7 @@ const ROOT_GROUPS: CommandGroups = &[
     ("SET UP A CLUSTER", "init doctor key cert"),
     ("TRY IT LOCALLY", "demo dev"),
     ("RUN A SERVER", "node validator prover desk"),
-    ("USE A LEDGER", "wallet"),
+    ("USE A LEDGER", "wallet changes"),
     ("OPERATE A CLUSTER", "status health admin support-bundle"),
     ("BACK UP AND RESTORE", "backup backups restore"),
     ("AUDIT", "verify trust proof"),

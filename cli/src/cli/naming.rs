@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use client::{AddressBook, Client, holdings, quoted_text, with_decimals};
+use ledger::books::hold::without_hold_marker_leg;
 use ledger::{AssetDescription, AssetType, Party};
 use proto::Problem;
 
@@ -61,13 +62,24 @@ impl NameFormatter {
 
     /// Formats a settlement event: its kind, then each leg and each reference on a separate line.
     pub(crate) fn format_event(&self, event: &ledger::SettlementEvent) -> String {
-        let legs = event.legs.iter().map(|leg| format!("\n    {}", self.format_leg(leg)));
+        let legs = without_hold_marker_leg(&event.legs).iter().map(|leg| format!("\n    {}", self.format_leg(leg)));
         let references = event
             .references
             .iter()
             .map(|(party, reference)| format!("\n    {}", self.format_reference(party, reference)));
         let terms = event.terms.map(|terms| format!(" terms {terms}")).unwrap_or_default();
         format!("{}{terms}{}", event.kind.name(), legs.chain(references).collect::<String>())
+    }
+
+    /// Formats the event of an issuer's payment to itself that gives a redemption its reference.
+    pub(super) fn format_redemption(&self, event: &ledger::SettlementEvent) -> String {
+        let legs = event.legs.iter().map(|leg| {
+            let (quantity, asset) = (self.format_quantity(&leg.asset, &leg.quantity), self.format_asset(&leg.asset));
+            format!("\n    {} redeems {quantity} of {asset}", self.format_party(&leg.payer))
+        });
+        let references =
+            event.references.iter().map(|(party, it)| format!("\n    {}", self.format_reference(party, it)));
+        format!("redeemed{}", legs.chain(references).collect::<String>())
     }
 
     pub(super) fn format_leg(&self, leg: &ledger::Leg) -> String {

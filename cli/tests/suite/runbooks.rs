@@ -29,6 +29,7 @@ mod upgrades;
 mod rotation;
 mod pruning;
 mod archive;
+mod change_feed;
 mod proof_gaps;
 mod trust;
 mod signatures;

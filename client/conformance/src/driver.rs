@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use client::settle::{self, Account, Amount, Asset, Ledger, Trade};
+use client::settle::{self, Account, Amount, Asset, Ledger, Legs, Trade};
 use client::verdict::FixedKeys;
 use client::{Key, TlsFiles, TlsOwnFiles};
 use futures::FutureExt;
@@ -15,7 +15,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::policies::{self, status_json};
 use crate::protocol::{
-    Failure, RequestFields, Response, asset_json, balance_json, event_json, settlement_json, swap_step_json,
+    Failure, RequestFields, Response, asset_json, balance_json, event_json, invalid_field, settlement_json,
+    swap_step_json,
 };
 use crate::signer::ExternalSigner;
 
@@ -91,6 +92,12 @@ impl Connection {
                 .await?
                 .to_string()
                 .into(),
+            "follow" => self.read_events(None, request).await?,
+            "balances_at" => {
+                let at = request.text("at")?.parse()?;
+                let balances = self.ledger.balances_at(parse_parties(request)?, &at).await?;
+                balances.values().flatten().map(balance_json).collect()
+            }
             "address" => {
                 let party: ledger::Party = request.parse("message")?;
                 json!({ "address": party.address(), "party": party.to_string() })
@@ -128,9 +135,14 @@ impl Connection {
                 settlement_json(&account.hold(reference()?, request.parse("to")?, amount().await?, expires_in).await?)
             }
             "capture" => {
-                let their_reference = request.0["their_reference"].as_str();
-                settlement_json(&account.capture(reference()?, request.parse("counterparty")?, their_reference).await?)
+                let (from, their_reference) = (request.parse("counterparty")?, request.0["their_reference"].as_str());
+                settlement_json(&match request.0["amount"].is_object() {
+                    true => account.capture_part(reference()?, from, their_reference, amount().await?).await?,
+                    false => account.capture(reference()?, from, their_reference).await?,
+                })
             }
+            "transfer" => settlement_json(&account.transfer(reference()?, &self.parse_legs(request).await?).await?),
+            "merge" => account.merge(&self.get_or_load_asset(request.text("asset")?).await?).await?.into(),
             "propose" => settlement_json(&account.propose(reference()?, &trade().await?).await?),
             "accept" => settlement_json(&account.accept(reference()?, &trade().await?).await?),
             "reject" => settlement_json(&account.reject(reference()?, request.parse("counterparty")?).await?),
@@ -164,7 +176,7 @@ impl Connection {
             }
             "wait_for_recovery" => account.wait_for_recovery().await?.attempt.into(),
             "veto_recovery" => status_json(&account.veto_recovery().await?),
-            "events" => self.read_events(account, request).await?,
+            "events" => self.read_events(Some(account), request).await?,
             unknown => return Err(Failure::invalid_request(format!("unknown op {unknown}"))),
         })
     }
@@ -232,16 +244,31 @@ impl Connection {
         Ok(payments)
     }
 
-    async fn read_events(&self, account: Account, request: RequestFields<'_>) -> Response {
+    async fn parse_legs(&self, request: RequestFields<'_>) -> Result<Legs, Failure> {
+        let mut legs = Legs::new();
+        if request.0["counterparty"].is_string() {
+            let (from, their_reference) = (request.parse("counterparty")?, request.0["their_reference"].as_str());
+            legs = legs.capture(from, their_reference, self.parse_amount(request.object("amount")).await?);
+        }
+        for leg in request.get::<Vec<Value>>("legs")?.iter().map(RequestFields) {
+            legs = legs.pay(&self.account(leg)?, leg.parse("to")?, self.parse_amount(leg.object("amount")).await?);
+        }
+        Ok(legs)
+    }
+
+    /// Reads the events of an account, or without one, of the parties in the request.
+    async fn read_events(&self, account: Option<Account>, request: RequestFields<'_>) -> Response {
         let (after, until, limit) =
             (request.cursor("after")?, request.cursor("until")?, request.get::<usize>("limit")?);
         let deadline = Instant::now() + Duration::from_millis(request.get("wait_ms")?);
-        let stream = match request.get::<Option<Vec<String>>>("also")? {
-            Some(names) => {
+        let stream = match (account, request.get::<Option<Vec<String>>>("also")?) {
+            (None, _) if request.0["parties"].is_null() => self.ledger.follow_all(after),
+            (None, _) => self.ledger.follow(parse_parties(request)?, after)?,
+            (Some(account), Some(names)) => {
                 let other_accounts = names.iter().map(|name| self.account(RequestFields(&json!({ "account": name }))));
                 self.ledger.events(&other_accounts.chain([Ok(account)]).collect::<Result<Vec<_>, _>>()?, after)?
             }
-            None => account.events(after),
+            (Some(account), None) => account.events(after),
         };
         let (mut stream, mut events) = (until.clone().into_iter().fold(stream, settle::Events::until), Vec::new());
         while events.len() < limit {
@@ -267,6 +294,11 @@ impl Connection {
         }
         Ok(trade)
     }
+}
+
+fn parse_parties(request: RequestFields<'_>) -> Result<Vec<ledger::Party>, Failure> {
+    let parties = request.get::<Vec<String>>("parties")?;
+    parties.iter().map(|party| party.parse().map_err(|fault| invalid_field("parties", &fault))).collect()
 }
 
 async fn connect(request: RequestFields<'_>) -> Result<Ledger, Failure> {

@@ -150,15 +150,20 @@ pub(crate) fn settlement_json(settlement: &Settlement) -> Value {
         .map(|(party, reference)| json!({ "party": party.to_string(), "reference": reference.to_string() }));
     json!({
         "kind": settlement.kind().name(),
-        "time_ms": settlement.time().and_then(|time| Some(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis())),
+        "time_ms": settlement.time().and_then(unix_millis),
         "state": settlement.state().name(),
         "transaction": settlement.transaction().to_string(),
         "batch": settlement.batch(),
         "terms": settlement.terms().map(|terms| terms.to_string()),
         "transfers": settlement.transfers().iter().map(transfer_json).collect::<Value>(),
         "references": references.collect::<Value>(),
+        "expires_ms": settlement.expires_at().and_then(unix_millis),
         "repeat": settlement.is_repeat(),
     })
+}
+
+fn unix_millis(time: std::time::SystemTime) -> Option<u128> {
+    Some(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis())
 }
 
 pub(crate) fn swap_step_json(step: &SwapStep) -> Value {

@@ -17,6 +17,7 @@ long as the ledger retains it.
 """
 
 from . import _native, aio, testing
+from ._base import Legs
 from ._blocking import Account, Events, Ledger, connect, in_memory
 from ._changes import PartyFile, PolicyChange, PolicyStatus, Rotation, ledger_id
 from ._errors import (
@@ -51,6 +52,7 @@ __all__ = [
     "KeySigner",
     "Kind",
     "Ledger",
+    "Legs",
     "OutcomeUnknown",
     "Party",
     "PartyFile",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 from asyncio import AbstractEventLoop, CancelledError
 from collections.abc import Iterable, Mapping
@@ -38,6 +39,10 @@ class BaseLedger(Connected):
     def now(self) -> datetime:
         """Return the time from which to compute ``not_after``: the local time, corrected if the ledger is ahead."""
         return from_unix_millis(self._native.now())
+
+    def add_read_credential(self, credential: str) -> None:
+        """Read a party's balances and events on a private ledger, with the output of ``seriatim wallet pass``."""
+        self._native.add_read_credential(credential)
 
     def __repr__(self) -> str:
         return f"<Ledger {self._name!r}>"
@@ -86,6 +91,13 @@ class BaseAccount(Connected):
             raise Invalid("the account's party file must list the new key: pass StoredKey(path, create=True)")
         return self._native.rotate_key(to_public_key(old), self._ledger._key(new, loop), source)
 
+    def _transfer(
+        self, reference: str, legs: Legs, timeout: Duration | None, not_after: datetime | None
+    ) -> _native.Call[_native.Settlement]:
+        if not isinstance(legs, Legs):
+            raise TypeError(f"expected seriatim.Legs, such as Legs().pay(alice, to=..., amount=...), not {type(legs)}")
+        return self._limited(timeout, not_after).transfer(reference, legs._payments, legs._captures)
+
     def _owner(self, payer: Party | None) -> _native.Party:
         return to_party(self._party if payer is None else payer)
 
@@ -96,6 +108,34 @@ class BaseAccount(Connected):
             None if timeout is None else to_millis("timeout", timeout),
             None if not_after is None else to_unix_millis("not_after", not_after),
         )
+
+
+class Legs:
+    """The content of an `Account.transfer`: payments from open accounts, and at most one capture of a hold.
+
+    Each method returns a new object, so calls can be chained.
+    """
+
+    def __init__(self) -> None:
+        self._payments: list[tuple[_native.Account, _native.Party, _native._Amount]] = []
+        self._captures: list[tuple[_native.Party, str | None, _native._Amount]] = []
+
+    def pay(self, from_: BaseAccount, *, to: Party, amount: Amount) -> Legs:
+        """Add a payment from an account of the same connection to any other party."""
+        if not isinstance(from_, BaseAccount):
+            raise TypeError("a payer must be an account from ledger.account(), not a party or key")
+        legs = copy.copy(self)
+        legs._payments = [*self._payments, (from_._native, to_party(to), to_amount(amount))]
+        return legs
+
+    def capture(self, *, from_: Party, amount: Amount, their_reference: str | None = None) -> Legs:
+        """Capture `amount` of a hold for the account that makes the transfer, and return the rest to its payer.
+
+        The hold must have the transfer's reference, unless you pass `their_reference`.
+        """
+        legs = copy.copy(self)
+        legs._captures = [*self._captures, (to_party(from_), their_reference, to_amount(amount))]
+        return legs
 
 
 class BaseEvents(Connected):
@@ -163,6 +203,12 @@ def to_amount(amount: Amount) -> _native._Amount:
     if not isinstance(amount, Amount):
         raise TypeError(f'expected an Amount, such as usd("1.50"), not {type(amount).__name__}')
     return amount.asset.id, amount.asset.decimals, str(amount.minor_units)
+
+
+def to_parties(parties: Iterable[Party]) -> list[_native.Party]:
+    if isinstance(parties, str):
+        raise TypeError("expected a list of parties, not one party")
+    return [to_party(party) for party in parties]
 
 
 def to_payments(payments: Iterable[tuple[Party, Amount]]) -> list[tuple[_native.Party, _native._Amount]]:

@@ -8,7 +8,18 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from . import _native
-from ._base import BaseAccount, BaseEvents, BaseLedger, connection, step_from, to_amount, to_payments, to_trade
+from ._base import (
+    BaseAccount,
+    BaseEvents,
+    BaseLedger,
+    Legs,
+    connection,
+    step_from,
+    to_amount,
+    to_parties,
+    to_payments,
+    to_trade,
+)
 from ._calls import run
 from ._changes import PolicyChange, PolicyStatus, Rotation, rotation_from, status_after_change, status_from
 from ._convert import Duration, FilePath, to_cursor, to_millis, to_party, to_unix_millis
@@ -157,6 +168,33 @@ class Ledger(BaseLedger):
         ['10000.00 USD', '100 BOND']
         """
         return Events(self._events(accounts, after, until), has_end=until is not None)
+
+    def follow(self, parties: Iterable[Party], after: Cursor | None = None, *, until: Cursor | None = None) -> Events:
+        """Stream the events of up to 16,384 parties like `events`, but without their keys.
+
+        On a private ledger, the connection needs an auditor's certificate, or `add_read_credential` for each party.
+
+        >>> str(next(ledger.follow([bob.party])).changes[0])
+        '100 BOND'
+        """
+        return Events(self._native.follow(to_parties(parties), after, until), has_end=until is not None)
+
+    def follow_all(self, after: Cursor | None = None, *, until: Cursor | None = None) -> Events:
+        """Stream the events of every party, including parties that appear later.
+
+        On a private ledger, this needs an auditor's certificate. Without one, the stream has only the parties whose
+        accounts or read credentials the connection has now.
+        """
+        return Events(self._native.follow(None, after, until), has_end=until is not None)
+
+    def balances_at(self, parties: Iterable[Party], cursor: Cursor) -> dict[Party, list[Balance]]:
+        """Return the balances of any number of parties at a retained position, from one pass over the later events.
+
+        >>> print(ledger.balances_at([alice.party, bob.party], ledger.cursor())[bob.party][0].total)
+        100 BOND
+        """
+        found = run(self._native.balances_at(to_parties(parties), to_cursor(cursor) or ""))
+        return {party: [balance_from(fields) for fields in balances] for party, balances in found}
 
     def wait_for_attestation(self, settlement: Settlement) -> None:
         """Wait until the ledger's provers have attested a settlement, up to the connection's timeout.
@@ -312,19 +350,45 @@ class Account(BaseAccount):
         reference: str,
         *,
         from_: Party,
+        amount: Amount | None = None,
         their_reference: str | None = None,
         not_after: datetime | None = None,
         timeout: Duration | None = None,
     ) -> Settlement:
-        """Receive the whole amount of a hold. The payer chooses that amount, so check the result's transfer.
+        """Receive `amount` of a hold, and return the rest to its payer. By default, receive all of it.
 
-        Pass `their_reference` if the payer's reference differs from this party's.
+        The payer chooses the hold's amount, so pass `amount` or check the result's transfer. Pass `their_reference` if
+        the payer's reference differs from this party's.
 
         Raises:
-            Rejected: The hold does not exist (code 420), has ended (422), or was captured under another reference (213).
+            Rejected: The hold does not exist (code 420), has ended (422), is too small (432), or was captured under
+                another reference (213).
         """
-        call = self._limited(timeout, not_after).capture(reference, to_party(from_), their_reference)
+        part = None if amount is None else to_amount(amount)
+        call = self._limited(timeout, not_after).capture(reference, to_party(from_), their_reference, part)
         return Settlement(run(call, reference))
+
+    def transfer(
+        self, reference: str, legs: Legs, *, not_after: datetime | None = None, timeout: Duration | None = None
+    ) -> Settlement:
+        """Make up to 64 payments from several accounts atomically, and optionally capture a hold.
+
+        Each payer needs funds only for its net payment. This party must pay or receive one of the payments, and must be
+        the payer if there is only one. Each party can see all of them, even on a private ledger.
+
+        >>> legs = s.Legs().pay(alice, to=bob.party, amount=usd("100")).pay(bob, to=alice.party, amount=bond("5"))
+        >>> len(alice.transfer("X-1", legs).transfers)
+        2
+        """
+        return Settlement(run(self._transfer(reference, legs, timeout, not_after), reference))
+
+    def merge(self, asset: Asset) -> int:
+        """Merge this party's many small positions in an asset, and return the number by which they were reduced.
+
+        Call this periodically for an account that only receives, to keep `balance` and opening the account cheap. It
+        changes no balance, has no event, and may run during payments.
+        """
+        return run(self._native.merge(str(asset)))
 
     def propose(
         self,

@@ -13,7 +13,18 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from . import _native
-from ._base import BaseAccount, BaseEvents, BaseLedger, connection, step_from, to_amount, to_payments, to_trade
+from ._base import (
+    BaseAccount,
+    BaseEvents,
+    BaseLedger,
+    Legs,
+    connection,
+    step_from,
+    to_amount,
+    to_parties,
+    to_payments,
+    to_trade,
+)
 from ._calls import run_async
 from ._changes import PolicyChange, PolicyStatus, Rotation, rotation_from, status_after_change, status_from
 from ._convert import Duration, FilePath, to_cursor, to_millis, to_party, to_unix_millis
@@ -148,6 +159,28 @@ class Ledger(BaseLedger):
         """
         return Events(self._events(accounts, after, until), has_end=until is not None)
 
+    def follow(self, parties: Iterable[Party], after: Cursor | None = None, *, until: Cursor | None = None) -> Events:
+        """Stream the events of up to 16,384 parties like `events`, but without their keys.
+
+        See `seriatim.Ledger.follow`.
+        """
+        return Events(self._native.follow(to_parties(parties), after, until), has_end=until is not None)
+
+    def follow_all(self, after: Cursor | None = None, *, until: Cursor | None = None) -> Events:
+        """Stream the events of every party, including parties that appear later.
+
+        See `seriatim.Ledger.follow_all`.
+        """
+        return Events(self._native.follow(None, after, until), has_end=until is not None)
+
+    async def balances_at(self, parties: Iterable[Party], cursor: Cursor) -> dict[Party, list[Balance]]:
+        """Return the balances of any number of parties at a retained position, from one pass over the later events.
+
+        See `seriatim.Ledger.balances_at`.
+        """
+        found = await run_async(self._native.balances_at(to_parties(parties), to_cursor(cursor) or ""))
+        return {party: [balance_from(fields) for fields in balances] for party, balances in found}
+
     async def wait_for_attestation(self, settlement: Settlement) -> None:
         """Wait until the ledger's provers have attested a settlement, up to the connection's timeout."""
         await run_async(self._attestation(settlement))
@@ -267,16 +300,34 @@ class Account(BaseAccount):
         reference: str,
         *,
         from_: Party,
+        amount: Amount | None = None,
         their_reference: str | None = None,
         not_after: datetime | None = None,
         timeout: Duration | None = None,
     ) -> Settlement:
-        """Receive the whole amount of a hold. The payer chooses that amount, so check the result's transfer.
+        """Receive `amount` of a hold, and return the rest to its payer. By default, receive all of it.
 
         See `seriatim.Account.capture`.
         """
-        call = self._limited(timeout, not_after).capture(reference, to_party(from_), their_reference)
+        part = None if amount is None else to_amount(amount)
+        call = self._limited(timeout, not_after).capture(reference, to_party(from_), their_reference, part)
         return Settlement(await run_async(call, reference))
+
+    async def transfer(
+        self, reference: str, legs: Legs, *, not_after: datetime | None = None, timeout: Duration | None = None
+    ) -> Settlement:
+        """Make up to 64 payments from several accounts atomically, and optionally capture a hold.
+
+        See `seriatim.Account.transfer`.
+        """
+        return Settlement(await run_async(self._transfer(reference, legs, timeout, not_after), reference))
+
+    async def merge(self, asset: Asset) -> int:
+        """Merge this party's many small positions in an asset, and return the number by which they were reduced.
+
+        See `seriatim.Account.merge`.
+        """
+        return await run_async(self._native.merge(str(asset)))
 
     async def propose(
         self,

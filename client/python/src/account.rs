@@ -94,7 +94,7 @@ impl From<SwapStep> for PythonSwapStep {
     }
 }
 
-fn balance_fields(balance: &settle::Balance) -> (AmountFields, AmountFields, String) {
+pub(crate) fn balance_fields(balance: &settle::Balance) -> (AmountFields, AmountFields, String) {
     (amount_fields(balance.available()), amount_fields(balance.locked()), balance.cursor().to_string())
 }
 
@@ -188,10 +188,52 @@ impl Account {
         }))
     }
 
-    fn capture(&self, reference: String, payer: &Party, their_reference: Option<String>) -> BindingResult<Call> {
+    fn capture(
+        &self,
+        reference: String,
+        payer: &Party,
+        their_reference: Option<String>,
+        amount: Option<AmountArgument>,
+    ) -> BindingResult<Call> {
         let (handle, payer) = (self.handle()?, payer.0);
         Ok(Call::uncancellable(async move {
-            Ok(Settlement(handle.account.capture(&reference, payer, their_reference.as_deref()).await?))
+            let (account, theirs) = (&handle.account, their_reference.as_deref());
+            Ok(Settlement(match amount {
+                Some(amount) => {
+                    account.capture_part(&reference, payer, theirs, handle.resolve_amount(amount).await?).await?
+                }
+                None => account.capture(&reference, payer, theirs).await?,
+            }))
+        }))
+    }
+
+    fn transfer(
+        &self,
+        reference: String,
+        payments: Vec<(Bound<'_, Self>, Bound<'_, Party>, AmountArgument)>,
+        captures: Vec<(Bound<'_, Party>, Option<String>, AmountArgument)>,
+    ) -> BindingResult<Call> {
+        let handle = self.handle()?;
+        let payments = payments.into_iter().map(|(from, to, amount)| Ok((from.get().handle()?, to.get().0, amount)));
+        let payments = payments.collect::<BindingResult<Vec<_>>>()?;
+        let captures: Vec<_> =
+            captures.into_iter().map(|(from, theirs, amount)| (from.get().0, theirs, amount)).collect();
+        Ok(Call::uncancellable(async move {
+            let mut legs = settle::Legs::new();
+            for (from, their_reference, amount) in captures {
+                legs = legs.capture(from, their_reference.as_deref(), handle.resolve_amount(amount).await?);
+            }
+            for (from, to, amount) in payments {
+                legs = legs.pay(&from.account, to, handle.resolve_amount(amount).await?);
+            }
+            Ok(Settlement(handle.account.transfer(&reference, &legs).await?))
+        }))
+    }
+
+    fn merge(&self, id: String) -> BindingResult<Call> {
+        let handle = self.handle()?;
+        Ok(Call::cancellable(async move {
+            Ok(handle.account.merge(&handle.connection.fetch_asset(&id).await?).await?)
         }))
     }
 

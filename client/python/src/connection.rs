@@ -11,7 +11,7 @@ use futures::channel::mpsc;
 use pyo3::prelude::*;
 use seams::sync::Mutex;
 
-use crate::account::Account;
+use crate::account::{Account, balance_fields};
 use crate::call::Call;
 use crate::events::Events;
 use crate::failure::{BindingResult, Failure};
@@ -214,6 +214,37 @@ impl Ledger {
             .map(|account| account.get().sdk_account().cloned())
             .collect::<BindingResult<Vec<_>>>()?;
         Events::start(py, self.0.get()?.ledger.events(&accounts, parse_cursor(after)?).map_err(Failure::from)?, until)
+    }
+
+    /// Follows the given parties, or all readable parties if `parties` is `None`.
+    fn follow(
+        &self,
+        py: Python<'_>,
+        parties: Option<Vec<Bound<'_, Party>>>,
+        after: Option<&str>,
+        until: Option<&str>,
+    ) -> PyResult<Events> {
+        let (ledger, after) = (&self.0.get()?.ledger, parse_cursor(after)?);
+        let events = match parties {
+            Some(parties) => ledger.follow(parties.iter().map(|party| party.get().0), after).map_err(Failure::from)?,
+            None => ledger.follow_all(after),
+        };
+        Events::start(py, events, until)
+    }
+
+    fn balances_at(&self, parties: Vec<Bound<'_, Party>>, cursor: &str) -> BindingResult<Call> {
+        let (connection, cursor) = (self.connection()?, cursor.parse::<settle::Cursor>()?);
+        let parties: Vec<_> = parties.into_iter().map(|party| party.get().0).collect();
+        Ok(Call::cancellable(async move {
+            let balances = connection.ledger.balances_at(parties, &cursor).await?.into_iter();
+            let fields = balances.map(|(party, it)| (party.to_string(), Vec::from_iter(it.iter().map(balance_fields))));
+            Ok(fields.collect::<Vec<_>>())
+        }))
+    }
+
+    fn add_read_credential(&self, text: &str) -> BindingResult<()> {
+        let credential = text.trim().parse().map_err(Failure::invalid)?;
+        self.0.get()?.ledger.client().add_read_credential(credential).map_err(Failure::invalid)
     }
 
     fn wait_for_attestation(&self, settlement: &Settlement) -> BindingResult<Call> {

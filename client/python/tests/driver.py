@@ -100,6 +100,7 @@ def encode(value: object) -> Json:
                 "references": references,
                 "kind": value.kind,
                 "time_ms": time_ms,
+                "expires_ms": value.expires_at and (value.expires_at - EPOCH) // timedelta(milliseconds=1),
                 "repeat": value.is_repeat,
             }
     raise TypeError(f"cannot encode {value!r}")
@@ -173,6 +174,15 @@ class Driver:
                 return await self.call(getattr(self.ledger, request["op"]))
             case "cursor_at_time":
                 return await self.call(self.ledger.cursor_at_time, EPOCH + timedelta(milliseconds=request["time_ms"]))
+            case "follow":
+                return await self.events(request)
+            case "balances_at":
+                balances = await self.call(self.ledger.balances_at, request["parties"], request["at"])
+                return [balance for party in balances.values() for balance in party]
+            case "transfer":
+                return await self.transfer(request)
+            case "merge":
+                return await self.call(self.accounts[request["account"]].merge, await self.asset(request["asset"]))
             case "address":
                 return {"address": s.address(request["message"]), "party": s.party_id(request["message"])}
             case "asset":
@@ -206,7 +216,7 @@ class Driver:
         external = AsyncSigner if self.use_asyncio else BlockingSigner
         return external(key, request.get("signer_fault")) if request.get("external") else key
 
-    async def account_method(self, request: Json) -> Any:
+    async def account_method(self, request: Json, *further: object) -> Any:
         op = request["op"]
         arguments = [request[name] for name in ("reference", "symbol", "name", "decimals") if name in request]
         options: Json = {
@@ -231,17 +241,34 @@ class Driver:
             options["not_after"] = EPOCH + timedelta(milliseconds=request["not_after_ms"])
         if "timeout_ms" in request:
             options["timeout"] = request["timeout_ms"] / 1000
-        result = await self.call(getattr(self.accounts[request["account"]], op), *arguments, **options)
+        result = await self.call(getattr(self.accounts[request["account"]], op), *arguments, *further, **options)
         if op in ("offer", "countersign"):
             return {"send": result.hex()} if isinstance(result, bytes) else {"settled": result}
         return self.cache(result) if op == "define_asset" else result
 
+    async def transfer(self, request: Json) -> Any:
+        legs = s.Legs()
+        if "counterparty" in request:
+            amount, theirs = await self.amount(request["amount"]), request.get("their_reference")
+            legs = legs.capture(from_=request["counterparty"], amount=amount, their_reference=theirs)
+        for leg in request["legs"]:
+            legs = legs.pay(self.accounts[leg["account"]], to=leg["to"], amount=await self.amount(leg["amount"]))
+        fields = {name: value for name, value in request.items() if name != "amount"}
+        return await self.account_method(fields, legs)
+
+    def stream(self, request: Json) -> Any:
+        span = {name: request.get(name) for name in ("after", "until")}
+        if "parties" in request:
+            return self.ledger.follow(request["parties"], **span)
+        if "account" not in request:
+            return self.ledger.follow_all(**span)
+        accounts = [self.accounts[name] for name in (request["account"], *request.get("also", []))]
+        return self.ledger.events(accounts, **span) if "also" in request else accounts[0].events(**span)
+
     async def events(self, request: Json) -> list[s.Event]:
         found: list[s.Event] = []
         deadline = time.monotonic() + request["wait_ms"] / 1000
-        accounts = [self.accounts[name] for name in (request["account"], *request.get("also", []))]
-        span = {name: request.get(name) for name in ("after", "until")}
-        with self.ledger.events(accounts, **span) if "also" in request else accounts[0].events(**span) as events:
+        with self.stream(request) as events:
             try:
                 while len(found) < request["limit"]:
                     if (event := await self.call(events.poll, max(0, deadline - time.monotonic()))) is None:

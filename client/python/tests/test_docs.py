@@ -72,7 +72,7 @@ class Docs(unittest.TestCase):
             for test in (test for test in finder.find(item) if test.examples):
                 with s.in_memory() as ledger:
                     test.globs = dict(
-                        zip(["alice", "bob", "usd", "bond"], fund(ledger)), ledger=ledger, Decimal=Decimal
+                        zip(["alice", "bob", "usd", "bond"], fund(ledger)), ledger=ledger, Decimal=Decimal, s=s
                     )
                     runner.run(test)
         self.assertEqual(runner.failures, 0)

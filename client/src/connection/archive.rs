@@ -16,7 +16,7 @@ use ledger::coverage::{BatchSet, ProofCoverage};
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::merkle::assembly::{ProofPlan, Subtree, SubtreeHashes};
 use ledger::signature::{Signature, SignatureClaim, SigningKey, message};
-use ledger::{Hash, Party, Sequence};
+use ledger::{Body, Hash, Party, Sequence, TransactionId};
 use proto::{Problem, ProblemKind};
 
 use crate::connection::client::{Client, ConsistencyProof, Numbered};
@@ -31,6 +31,10 @@ pub trait LogArchive: Debug + Send + Sync {
     /// Reads a few megabytes of consecutive batches, starting at `first`. The result is empty if that batch is not
     /// archived.
     fn read_batches_from(&self, first: u64) -> ArchiveReadFuture<'_, Vec<BatchRecord>>;
+    /// Searches the archive's index for a transaction, and returns its body.
+    fn read_transaction(&self, _id: TransactionId) -> ArchiveReadFuture<'_, Option<Body>> {
+        Box::pin(async { Ok(None) })
+    }
     /// Returns the attestations that cover any batch from `first` to `last`.
     fn read_attestations(&self, first: u64, last: u64) -> ArchiveReadFuture<'_, Vec<Numbered>>;
     /// Returns the root hash of each requested Merkle subtree that the archive can compute.

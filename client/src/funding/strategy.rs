@@ -39,6 +39,7 @@ mod swapper;
 mod joint;
 mod joint_transaction;
 mod netting;
+pub(crate) mod unbatched;
 mod split;
 mod command;
 mod config;

@@ -39,12 +39,12 @@ pub struct Account {
 
 pub(super) struct AccountState {
     pub(super) ledger: Ledger,
-    party: Party,
+    pub(super) party: Party,
     pub(super) signer: Arc<SignerWithTimeout>,
     /// The party file or key file from which the account was opened.
     pub(super) party_or_key_file_path: OnceLock<PathBuf>,
     /// A client that uses only this party's read credential.
-    client: Client,
+    pub(super) client: Client,
     /// Selects the positions that pay for the account's transactions. `None` once the connection is closed.
     funding_strategy: Mutex<Option<Arc<Swapper>>>,
     pub(super) reference_queues: ReferenceQueues,

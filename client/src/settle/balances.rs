@@ -1,16 +1,24 @@
 //! Current and historical balances. Nodes sum the unspent outputs, and a historical balance is the current balance
 //! minus all later changes.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
 use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 use injected_bugs::{InjectedBug, is_injected};
-use ledger::AssetType;
 use ledger::books::{AssetBalance, AssetBalances, add_to_balance};
+use ledger::{AssetType, Party};
 use proto::convert::Balances;
 use proto::wire::find_position_request::After;
 use seams::compiled_once;
 
+use super::events::PARTIES_MAX;
 use super::feed::ChangeFeed;
-use super::{Account, Amount, Asset, Cursor, Error};
+use super::{Account, Amount, Asset, Cursor, Error, Ledger};
+
+/// The number of parties whose balances are read concurrently, which hides the latency of linearizable reads.
+const CONCURRENT_BALANCE_READS_MAX: usize = 128;
 
 /// A party's holdings of one asset. Equality compares the amounts and ignores the cursor.
 #[derive(Debug, Clone)]
@@ -61,15 +69,16 @@ impl Account {
     #[compiled_once]
     pub async fn balances(&self) -> Result<Vec<Balance>, Error> {
         let read = || async {
-            let Balances { head, balances_by_asset: assets } = self.fetch_balances(None).await?;
-            self.balances_from_sums(&assets, &self.ledger().cursor_at(&head)).await
+            let Balances { head, balances_by_asset: sums } = self.fetch_balances(None).await?;
+            let assets = self.ledger().find_assets(sums.keys().copied().collect()).await?;
+            Ok(to_balances(&sums, &assets, &self.ledger().cursor_at(&head)))
         };
         self.ledger().read_with_retries(self.timeout, read).await
     }
 
     /// The party's balances at `cursor`, which must be within the retained history. A node reads all later batches, so
     /// the timeout applies to each step rather than to the whole call. Allocated funds count as locked unless they had
-    /// expired at the time of the cursor's batch.
+    /// expired at the time of the cursor's batch. For many parties, use [`Ledger::balances_at`].
     ///
     /// ```
     /// # client::example!(ledger, alice, bob, usd => {
@@ -83,22 +92,8 @@ impl Account {
     /// Fails for the same reasons as [`super::Events::next`].
     #[compiled_once]
     pub async fn balances_at(&self, cursor: &Cursor) -> Result<Vec<Balance>, Error> {
-        let (ledger, client) = (self.ledger(), self.client());
-        let read = || async {
-            ledger.check_cursor(cursor).await?;
-            let cursor_time = client.find_log_position(Some(After::Batch(cursor.batch()))).await?.log_time;
-            Ok((cursor_time, client.balances(self.party(), None, cursor_time).await?))
-        };
-        let (cursor_time, Balances { head, balances_by_asset: mut assets }) =
-            ledger.read_with_retries(self.timeout, read).await?;
-        let mut feed = ChangeFeed::new(ledger, vec![self.party()], self.timeout, Some(cursor.clone()));
-        feed.end_cursor = Some(ledger.cursor_at(&head));
-        while let Some(batches) = feed.next().await? {
-            let changes = batches.iter().flat_map(|batch| &batch.events).flat_map(|event| &event.changes);
-            changes
-                .for_each(|change| add_to_balance(&mut assets, change.asset, -change.balance_change_at(cursor_time)));
-        }
-        ledger.read_with_retries(self.timeout, || self.balances_from_sums(&assets, cursor)).await
+        let mut balances = self.ledger().read_balances_at(&[self.party()], cursor, self.timeout).await?;
+        Ok(balances.remove(&self.party()).unwrap_or_default())
     }
 
     async fn fetch_balances(&self, asset: Option<AssetType>) -> Result<Balances, Error> {
@@ -108,11 +103,75 @@ impl Account {
         };
         self.state.balance_lookups.get(asset, read).await
     }
+}
 
-    async fn balances_from_sums(&self, sums: &AssetBalances, cursor: &Cursor) -> Result<Vec<Balance>, Error> {
-        let assets = self.ledger().find_assets(sums.keys().copied().collect()).await?;
-        Ok(assets.values().zip(sums.values()).map(|(asset, sum)| Balance::new(asset, *sum, cursor.clone())).collect())
+impl Ledger {
+    /// The balances of any number of parties at `cursor`, like [`Account::balances_at`], but from one pass over the
+    /// later batches. It needs the same read access as [`Self::follow`].
+    ///
+    /// ```
+    /// # client::example!(ledger, alice, bob, usd => {
+    /// let opening = ledger.cursor().await?;
+    /// alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
+    /// let balances = ledger.balances_at([alice.party(), bob.party()], &opening).await?;
+    /// assert_eq!(balances[&alice.party()][0].total(), &usd.amount("1000")?);
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`super::Events::next`].
+    pub async fn balances_at(
+        &self,
+        parties: impl IntoIterator<Item = Party>,
+        cursor: &Cursor,
+    ) -> Result<BTreeMap<Party, Vec<Balance>>, Error> {
+        let (parties, mut balances) = (Vec::from_iter(BTreeSet::from_iter(parties)), BTreeMap::new());
+        for parties in parties.chunks(PARTIES_MAX) {
+            balances.append(&mut self.read_balances_at(parties, cursor, self.0.timeout).await?);
+        }
+        Ok(balances)
     }
+
+    #[compiled_once]
+    async fn read_balances_at(
+        &self,
+        parties: &[Party],
+        cursor: &Cursor,
+        timeout: Duration,
+    ) -> Result<BTreeMap<Party, Vec<Balance>>, Error> {
+        let client = self.client();
+        let read_time = || async {
+            self.check_cursor(cursor).await?;
+            Ok(client.find_log_position(Some(After::Batch(cursor.batch()))).await?.log_time)
+        };
+        let time = self.read_with_retries(timeout, read_time).await?;
+        let read_party = |party| async move {
+            let read = || async move { Ok((party, client.balances(party, None, time).await?)) };
+            self.read_with_retries(timeout, read).await
+        };
+        let reads = stream::iter(parties.to_vec()).map(read_party).buffered(CONCURRENT_BALANCE_READS_MAX);
+        let mut sums: BTreeMap<Party, Balances> = reads.try_collect().await?;
+        let mut feed = ChangeFeed::new(self, parties.to_vec(), timeout, Some(cursor.clone()));
+        let newest_head = sums.values().map(|it| it.head).max_by_key(|head| head.batch);
+        feed.end_cursor = Some(newest_head.map_or_else(|| cursor.clone(), |head| self.cursor_at(&head)));
+        while let Some(batches) = feed.next().await? {
+            for batch in batches {
+                // Each party's sums were read at a head of their own, and include only the changes up to it.
+                for change in batch.events.iter().flat_map(|event| &event.changes) {
+                    if let Some(sum) = sums.get_mut(&change.party).filter(|sum| batch.head.batch <= sum.head.batch) {
+                        add_to_balance(&mut sum.balances_by_asset, change.asset, -change.balance_change_at(time));
+                    }
+                }
+            }
+        }
+        let ids: BTreeSet<_> = sums.values().flat_map(|it| it.balances_by_asset.keys().copied()).collect();
+        let assets = self.read_with_retries(timeout, || self.find_assets(ids.clone())).await?;
+        Ok(sums.into_iter().map(|(party, it)| (party, to_balances(&it.balances_by_asset, &assets, cursor))).collect())
+    }
+}
+
+fn to_balances(sums: &AssetBalances, assets: &BTreeMap<AssetType, Asset>, cursor: &Cursor) -> Vec<Balance> {
+    sums.iter().map(|(id, sum)| Balance::new(&assets[id], *sum, cursor.clone())).collect()
 }
 
 impl Balance {

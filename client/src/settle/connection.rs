@@ -1,7 +1,7 @@
 //! The connection to a cluster, which all accounts of a [`Ledger`] share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Once, Weak};
 use std::time::{Duration, SystemTime};
 
 use ledger::{AssetType, ClusterId, LogTime, Party};
@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::account::AccountState;
+use super::expiry::release_expired_funds;
 use super::settlement::to_system_time;
 use super::{Account, Asset, Error, ErrorKind};
 use crate::connection::lookups::CoalescedLookups;
@@ -49,7 +50,9 @@ pub(super) struct Connection {
     /// change.
     asset_cache: Mutex<BTreeMap<AssetType, Asset>>,
     asset_lookups: CoalescedLookups<AssetType, Asset, Error>,
-    accounts: Mutex<Vec<Weak<AccountState>>>,
+    pub(super) accounts: Mutex<Vec<Weak<AccountState>>>,
+    /// Starts the task that releases the accounts' expired funds.
+    expiry_task: Once,
     restore_check: Mutex<RestoreCheck>,
     pub(super) is_closed: watch::Sender<bool>,
     /// Tracks the writes in flight. Each write holds a receiver, so `close` can wait until all receivers are dropped.
@@ -186,19 +189,14 @@ impl LedgerBuilder {
             Some(LedgerMismatch::OtherLedger) => Error::new(ErrorKind::Invalid, problem.kind.code(), problem),
             Some(_) | None => problem.into(),
         })?;
-        Ok(Ledger(Arc::new(Connection {
-            submitter: Submitter::start(&client, SubmitterOptions::default()),
-            client,
-            funding_strategy: strategy,
-            timeout,
-            asset_cache: Mutex::default(),
-            asset_lookups: CoalescedLookups::default(),
-            accounts: Mutex::default(),
-            restore_check: Mutex::default(),
-            is_closed: watch::Sender::new(false),
-            in_flight_write_tracker: watch::Sender::new(()),
-        })))
+        Ok(Ledger::new(client, strategy, timeout))
     }
+}
+
+/// Wraps a connected client, with the default settings. Must be called on a tokio runtime.
+#[must_use]
+pub fn ledger_over(client: Client) -> Ledger {
+    Ledger::new(client, DEFAULT_STRATEGY, DEFAULT_TIMEOUT)
 }
 
 impl Ledger {
@@ -277,6 +275,7 @@ impl Ledger {
         }
         let account =
             self.read_with_retries(self.0.timeout, || Account::open(self, party, Arc::clone(&signer))).await?;
+        self.0.expiry_task.call_once(|| drop(seams::tasks::spawn(release_expired_funds(Arc::downgrade(&self.0)))));
         let mut accounts = self.0.accounts.lock();
         if accounts.len() == accounts.capacity() {
             accounts.retain(|account| account.strong_count() > 0);
@@ -345,6 +344,29 @@ impl Ledger {
         self.0.is_closed.send_replace(true);
         let _finished = timeout(self.0.timeout, self.0.in_flight_write_tracker.closed()).await;
         self.0.accounts.lock().drain(..).filter_map(|account| account.upgrade()).for_each(|account| account.stop());
+    }
+
+    fn new(client: Client, funding_strategy: StrategyConfig, timeout: Duration) -> Self {
+        Self(Arc::new(Connection {
+            submitter: Submitter::start(&client, SubmitterOptions::default()),
+            client,
+            funding_strategy,
+            timeout,
+            asset_cache: Mutex::default(),
+            asset_lookups: CoalescedLookups::default(),
+            accounts: Mutex::default(),
+            expiry_task: Once::new(),
+            restore_check: Mutex::default(),
+            is_closed: watch::Sender::new(false),
+            in_flight_write_tracker: watch::Sender::new(()),
+        }))
+    }
+
+    pub(super) fn ensure_owns(&self, account: &Account) -> Result<(), Error> {
+        match Arc::ptr_eq(&account.ledger().0, &self.0) {
+            true => Ok(()),
+            false => Err(Error::invalid_argument("an account belongs to another connection: open it on this one")),
+        }
     }
 
     pub(super) fn ensure_open(&self) -> Result<(), Error> {

@@ -29,6 +29,9 @@ type PartyIdPrefix = [u8; 12];
 /// The sort key of a cursor or event within one ledger history: batch, event and party.
 pub(super) type SortKey = (u64, (Sequence, u16), PartyIdPrefix);
 
+/// The number of an event that combines all events of its transaction. It sorts after each of them.
+pub(super) const WHOLE_TRANSACTION: u16 = u16::MAX - 1;
+
 /// A position in the log. Store it as text of at most 256 characters, and parse it after a restart. It identifies the
 /// ledger's history, so resuming from it fails if the ledger has been restored from a backup.
 ///
@@ -68,6 +71,41 @@ impl Cursor {
             self.0.last_event_position.unwrap_or((Sequence::new(u64::MAX), u16::MAX)),
             self.0.last_event_recipient.unwrap_or([u8::MAX; _]),
         )
+    }
+
+    /// Returns whether a stream at `position`, or at the start of the log, has reached this cursor.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_reached_at(&self, position: Option<&Self>) -> bool {
+        position.map_or(self.batch() == 0, |position| position.sort_key() >= self.sort_key())
+    }
+
+    /// Returns whether a stream that has reached this cursor has delivered `event`, of batch `batch`, to `party`.
+    pub(super) fn includes(&self, batch: u64, event: &SettlementEvent, party: &Party) -> bool {
+        let is_combined = self.0.last_event_position == Some((event.sequence, WHOLE_TRANSACTION));
+        let number = if is_combined { WHOLE_TRANSACTION } else { event.number };
+        let party = party.as_bytes().first_chunk().copied().unwrap_or_default();
+        (batch, (event.sequence, number), party) <= self.sort_key()
+    }
+
+    /// Returns the cursor just after the batch of `head`.
+    pub(super) const fn after_batch(head: &Head, incarnation: Option<[u8; 16]>) -> Self {
+        let Head { cluster, batch, size, log_root, .. } = *head;
+        Self(CursorPosition {
+            cluster,
+            incarnation,
+            batch,
+            log_size: size,
+            log_root,
+            last_event_position: None,
+            last_event_recipient: None,
+        })
+    }
+
+    /// Returns whether the cursor is within or just after the batch of `head`, in the same history.
+    pub(super) fn is_in_batch_of(&self, head: &Head) -> bool {
+        let CursorPosition { cluster, batch, log_size, log_root, .. } = self.0;
+        (cluster, batch, log_size, log_root) == (head.cluster, head.batch, head.size, head.log_root)
     }
 
     /// Returns the cursor just after `event` in the same batch. If `party` is given, a stream that resumes from the
@@ -176,17 +214,7 @@ impl Ledger {
     /// ```
     #[must_use]
     pub fn cursor_at(&self, head: &Head) -> Cursor {
-        let incarnation = self.client().ledger_in_use().and_then(|ledger| ledger.incarnation());
-        let Head { cluster, batch, size, log_root, .. } = *head;
-        Cursor(CursorPosition {
-            cluster,
-            incarnation,
-            batch,
-            log_size: size,
-            log_root,
-            last_event_position: None,
-            last_event_recipient: None,
-        })
+        Cursor::after_batch(head, self.client().ledger_in_use().and_then(|ledger| ledger.incarnation()))
     }
 
     /// Checks that the ledger still has the cursor's history, and returns the batch at which a low-level stream

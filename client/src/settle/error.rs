@@ -264,6 +264,12 @@ impl Error {
         self
     }
 
+    /// Names the party that caused the failure of a write with several payers.
+    pub(super) fn with_payer(mut self, payer: &ledger::Party) -> Self {
+        self.0.message = format!("{} (payer {})", self.0.message, payer.address());
+        self
+    }
+
     pub(super) fn with_transient(mut self, is_transient: bool) -> Self {
         self.0.is_transient = is_transient;
         self

@@ -3,30 +3,32 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use ledger::books::{BalanceChangeEvent, EventSource, MinorUnits};
-use ledger::{AssetType, Body, Contract, EventKind, Intent, Party, Sequence, SettlementEvent, TransactionId};
-use proto::Problem;
+use ledger::{AssetType, Head, Party, TransactionId};
 use proto::convert::{BatchChanges, Consistency};
 use seams::compiled_once;
 use seams::sync::Mutex;
 
+use super::cursor::WHOLE_TRANSACTION;
+use super::event_details::add_details;
 use super::feed::ChangeFeed;
-use super::settlement::{assets_of, copy_proposal_details};
+use super::settlement::assets_of;
 use super::{Account, Amount, Asset, CONCURRENT_LOOKUPS_MAX, Cursor, Error, Kind, Ledger, Settlement};
-use crate::Client;
 use crate::write::fetch_body;
 
-/// The maximum number of accounts in one event stream, equal to the number of read credentials that a node accepts.
-const ACCOUNTS_MAX: usize = 16_384;
+/// The maximum number of parties in one event stream, equal to the number of read credentials that a node accepts.
+pub const PARTIES_MAX: usize = 16_384;
 
-/// A stream of the events of one or more accounts. It reads ahead by a bounded amount, and reconnects by itself.
+/// A stream of the events of one or more parties. It reads ahead by a bounded amount, and reconnects by itself.
 pub struct Events {
     ledger: Ledger,
+    /// The parties to follow. If empty, the stream follows all parties that the caller may read.
+    parties: Vec<Party>,
+    /// The accounts that the stream keeps open, so that their expired funds are released.
     accounts: Vec<Account>,
     timeout: Duration,
     has_end_cursor: bool,
@@ -38,7 +40,7 @@ pub struct Events {
 }
 
 /// A page of consecutive events, each with its cursor. An entry without an event only advances the stream's cursor.
-type EventPage = VecDeque<(Cursor, Option<Event>)>;
+pub(super) type EventPage = VecDeque<(Cursor, Option<Event>)>;
 
 /// A change in the state of a settlement, as one account sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +71,10 @@ impl Account {
     /// ```
     #[must_use]
     pub fn events(&self, after: Option<Cursor>) -> Events {
-        Events::new(self.ledger().clone(), vec![self.clone()], self.timeout, after, None)
+        Events {
+            accounts: vec![self.clone()],
+            ..Events::new(self.ledger(), vec![self.party()], self.timeout, after, None)
+        }
     }
 }
 
@@ -92,16 +97,51 @@ impl Ledger {
         accounts: impl IntoIterator<Item = &'a Account>,
         after: Option<Cursor>,
     ) -> Result<Events, Error> {
-        let accounts: Vec<_> = accounts.into_iter().take(ACCOUNTS_MAX + 1).cloned().collect();
-        if !(1..=ACCOUNTS_MAX).contains(&accounts.len()) {
+        let accounts: Vec<_> = accounts.into_iter().take(PARTIES_MAX + 1).cloned().collect();
+        accounts.iter().try_for_each(|account| self.ensure_owns(account))?;
+        let events = self.follow(accounts.iter().map(Account::party), after)?;
+        Ok(Events { accounts, ..events })
+    }
+
+    /// Streams the events of up to 16,384 parties like [`Self::events`], but needs none of their keys. On a private
+    /// ledger, the connection needs an auditor's certificate, or a
+    /// [read credential](crate::Client::add_read_credential) for each party.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// let mut events = ledger.follow([alice.party()], None)?;
+    /// assert_eq!(events.next().await?.unwrap().party(), alice.party());
+    /// # });
+    /// ```
+    ///
+    /// # Errors
+    /// If there are no parties or too many.
+    pub fn follow(&self, parties: impl IntoIterator<Item = Party>, after: Option<Cursor>) -> Result<Events, Error> {
+        let parties: Vec<_> = parties.into_iter().take(PARTIES_MAX + 1).collect();
+        if !(1..=PARTIES_MAX).contains(&parties.len()) {
             return Err(Error::invalid_argument(format_args!(
-                "a stream needs 1 to {ACCOUNTS_MAX} accounts. To exceed that limit, open several streams"
+                "a stream needs 1 to {PARTIES_MAX} accounts or parties. To exceed that limit, open several streams, or \
+                 use `follow_all`"
             )));
         }
-        if !accounts.iter().all(|account| Arc::ptr_eq(&account.ledger().0, &self.0)) {
-            return Err(Error::invalid_argument("an account belongs to another connection: open it on this one"));
-        }
-        Ok(Events::new(self.clone(), accounts, self.0.timeout, after, None))
+        Ok(Events::new(self, parties, self.0.timeout, after, None))
+    }
+
+    /// Streams the events of every party, including parties that appear later. On a private ledger, this needs an
+    /// auditor's certificate. Without one, the stream has only the parties whose accounts or read credentials the
+    /// connection has now, and fails if one of them becomes unreadable.
+    ///
+    /// ```
+    /// # client::example!(ledger => {
+    /// let mut history = ledger.follow_all(None).until(ledger.cursor().await?);
+    /// while let Some(event) = history.next().await? {
+    ///     println!("{}: {:?}", event.party().address(), event.changes());
+    /// }
+    /// # });
+    /// ```
+    #[must_use]
+    pub fn follow_all(&self, after: Option<Cursor>) -> Events {
+        Events::new(self, Vec::new(), self.0.timeout, after, None)
     }
 }
 
@@ -119,7 +159,7 @@ impl Events {
     /// ```
     #[must_use]
     pub fn until(self, end: Cursor) -> Self {
-        Self::new(self.ledger, self.accounts, self.timeout, self.cursor, Some(end))
+        Self { accounts: self.accounts, ..Self::new(&self.ledger, self.parties, self.timeout, self.cursor, Some(end)) }
     }
 
     /// Waits for the next event. Returns `None` at the cursor set with [`Self::until`] or, if the stream has no end,
@@ -140,13 +180,30 @@ impl Events {
     /// [`super::ErrorKind::Unavailable`] if no node responds within the timeout: call again to continue.
     #[compiled_once]
     pub async fn next(&mut self) -> Result<Option<Event>, Error> {
+        while let Some(mut events) = self.next_events(1).await? {
+            if let Some(event) = events.pop() {
+                return Ok(Some(event));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits until the cursor advances, and returns up to `limit` events that it has passed. Otherwise like
+    /// [`Self::next`].
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn next_events(&mut self, limit: usize) -> Result<Option<Vec<Event>>, Error> {
         let mut is_closed = self.ledger.0.is_closed.subscribe();
         while !*is_closed.borrow_and_update() {
-            while let Some((cursor, event)) = self.buffered_events.pop_front() {
-                self.cursor = Some(cursor);
-                if event.is_some() {
-                    return Ok(event);
+            if !self.buffered_events.is_empty() {
+                let mut events = Vec::new();
+                while events.len() < limit
+                    && let Some((cursor, event)) = self.buffered_events.pop_front()
+                {
+                    self.cursor = Some(cursor);
+                    events.extend(event);
                 }
+                return Ok(Some(events));
             }
             let pages = self.pages.get_mut();
             // Both branches are cancel safe, because the page stream owns the read in progress.
@@ -178,16 +235,14 @@ impl Events {
     }
 
     fn new(
-        ledger: Ledger,
-        accounts: Vec<Account>,
+        ledger: &Ledger,
+        parties: Vec<Party>,
         timeout: Duration,
         after: Option<Cursor>,
         until: Option<Cursor>,
     ) -> Self {
-        let (mut feed, has_end) = (
-            ChangeFeed::new(&ledger, accounts.iter().map(Account::party).collect(), timeout, after.clone()),
-            until.is_some(),
-        );
+        let mut feed = ChangeFeed::new(ledger, parties.clone(), timeout, after.clone());
+        let has_end = until.is_some();
         feed.end_cursor = until;
         let pages = stream::unfold(feed, |mut feed| {
             // spawn the read, so that it neither times out nor blocks other reads while the caller is not polling
@@ -196,8 +251,9 @@ impl Events {
             page
         });
         Self {
-            ledger,
-            accounts,
+            ledger: ledger.clone(),
+            parties,
+            accounts: Vec::new(),
             timeout,
             has_end_cursor: has_end,
             pages: Mutex::new(pages.fuse().boxed()),
@@ -264,32 +320,51 @@ impl Event {
 
 impl fmt::Debug for Events {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Events").field("accounts", &self.accounts.len()).finish_non_exhaustive()
+        formatter.debug_struct("Events").field("parties", &self.parties.len()).finish_non_exhaustive()
     }
 }
 
 async fn next_page(feed: &mut ChangeFeed) -> Result<Option<EventPage>, Error> {
     let (ledger, previous_cursor) = (feed.ledger.clone(), feed.cursor.clone());
     let Some(batches) = feed.next().await? else { return Ok(None) };
+    let consistency = Consistency::AtLeast(batches.last().map(|batch| batch.head.size).unwrap_or_default());
+    let client = ledger.client();
+    let fetch_bodies = |readers_by_id: BTreeMap<TransactionId, Party>| async move {
+        let fetch = |(id, reader)| async move {
+            fetch_body(&client.reading_as([reader]), id, consistency).await.map(|body| Some(id).zip(body))
+        };
+        let found = stream::iter(readers_by_id).map(fetch).buffered(CONCURRENT_LOOKUPS_MAX);
+        Ok(found.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
+    };
     let describe = || async {
         let mut batches = batches.clone();
-        add_proposal_details(ledger.client(), &mut batches).await?;
-        let events = batches.iter().flat_map(|batch| &batch.events);
-        let ids = events
-            .flat_map(|it| assets_of(&it.event.legs).chain(it.changes.iter().map(|change| change.asset)))
-            .collect();
-        Ok((ledger.find_assets(ids).await?, batches))
+        add_details(&mut batches, fetch_bodies).await?;
+        Ok((ledger.find_assets(assets_in(&batches)).await?, batches))
     };
     let (assets, batches) =
         ledger.retry_read(feed.timeout, describe).await.inspect_err(|_| feed.rewind(previous_cursor))?;
+    Ok(Some(build_page(&batches, &assets, |head| feed.cursor_after(head))))
+}
+
+pub(super) fn assets_in(batches: &[BatchChanges]) -> BTreeSet<AssetType> {
+    let events = batches.iter().flat_map(|batch| &batch.events);
+    events.flat_map(|it| assets_of(&it.event.legs).chain(it.changes.iter().map(|change| change.asset))).collect()
+}
+
+/// Converts batches to one event for each party of each settlement. `assets` must cover [`assets_in`].
+pub(super) fn build_page(
+    batches: &[BatchChanges],
+    assets: &BTreeMap<AssetType, Asset>,
+    cursor_after: impl Fn(&Head) -> Cursor,
+) -> EventPage {
     let mut page = EventPage::new();
-    for batch in &batches {
-        let end = feed.cursor_after(&batch.head);
-        let mut events = events_in_batch(batch, &end, &assets);
+    for batch in batches {
+        let end = cursor_after(&batch.head);
+        let mut events = events_in_batch(batch, &end, assets);
         let last_event = events.pop().map(|last_event| Event { cursor: end.clone(), ..last_event });
         page.extend(events.into_iter().map(|event| (event.cursor.clone(), Some(event))).chain([(end, last_event)]));
     }
-    Ok(Some(page))
+    page
 }
 
 fn events_in_batch(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetType, Asset>) -> Vec<Event> {
@@ -298,6 +373,8 @@ fn events_in_batch(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetTy
         let mut settlement = Settlement::from_event(event, &batch.head, assets);
         if *source == EventSource::Redemption {
             settlement.kind = Kind::Redemption;
+        } else if event.number == WHOLE_TRANSACTION {
+            settlement = settlement.into_capture();
         }
         for (party, settlement) in parties.iter().zip(std::iter::repeat_n(settlement, parties.len())) {
             let mut sums = BTreeMap::<_, MinorUnits>::new();
@@ -315,63 +392,4 @@ fn events_in_batch(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetTy
         }
     }
     events
-}
-
-/// Fetches the original proposal for each event that ends a proposal, and adds its legs and references to the event.
-/// The closing transaction does not repeat the proposer's reference.
-async fn add_proposal_details(client: &Client, batches: &mut [BatchChanges]) -> Result<(), Problem> {
-    let log_size = batches.last().map(|batch| batch.head.size).unwrap_or_default();
-    let is_incomplete = |event: &SettlementEvent| {
-        let has_reference = |party| event.references.iter().any(|(owner, _)| *owner == party);
-        let is_direct = event.kind == EventKind::Settled && event.legs.iter().all(|leg| has_reference(leg.payer));
-        event.terms.is_some() && event.kind != EventKind::Proposed && !is_direct
-    };
-    let closing_events: Vec<_> =
-        batches.iter_mut().flat_map(|batch| &mut batch.events).filter(|it| is_incomplete(&it.event)).collect();
-    let mut origins: BTreeMap<_, _> = closing_events
-        .iter()
-        .map(|end| ((end.event.transaction, end.event.terms), (end.parties[0], BTreeSet::new())))
-        .collect();
-    let ids = closing_events.iter().map(|end| (end.event.transaction, end.parties[0])).collect();
-    for (id, body) in fetch_bodies(client, ids, log_size).await? {
-        let Intent::Movements(movements) = body.intent else { continue };
-        for input in movements.inputs {
-            if let Contract::Allocation(allocation) = input.contract
-                && let Some((_, origins)) = origins.get_mut(&(id, Some(allocation.terms)))
-            {
-                origins.insert(input.origin.transaction);
-            }
-        }
-    }
-    let ids = origins.values().flat_map(|(reader, ids)| ids.iter().map(|id| (*id, *reader))).collect();
-    let mut proposals = BTreeMap::new();
-    for (id, body) in fetch_bodies(client, ids, log_size).await? {
-        let events =
-            SettlementEvent::of(id, log_size, &body).into_iter().filter(|event| event.kind == EventKind::Proposed);
-        proposals.extend(events.map(|event| ((id, event.terms), event)));
-    }
-    for BalanceChangeEvent { event: end, .. } in closing_events {
-        for origin in &origins[&(end.transaction, end.terms)].1 {
-            if let Some(proposed) = proposals.get(&(*origin, end.terms)).filter(|proposed| !proposed.legs.is_empty()) {
-                copy_proposal_details(end, proposed);
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Fetches the bodies of transactions, omitting pruned transactions. `ids` maps each transaction to the party whose
-/// read credential is used for it.
-async fn fetch_bodies(
-    client: &Client,
-    ids: BTreeMap<TransactionId, Party>,
-    log_size: Sequence,
-) -> Result<Vec<(TransactionId, Body)>, Problem> {
-    let fetch = |(id, reader)| async move {
-        fetch_body(&client.reading_as([reader]), id, Consistency::AtLeast(log_size))
-            .await
-            .map(|body| Some(id).zip(body))
-    };
-    let found: Vec<_> = stream::iter(ids).map(fetch).buffered(CONCURRENT_LOOKUPS_MAX).try_collect().await?;
-    Ok(found.into_iter().flatten().collect())
 }

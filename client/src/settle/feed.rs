@@ -12,6 +12,7 @@ use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
 use super::{Cursor, Error, ErrorKind, Ledger};
+use crate::Client;
 
 /// The maximum number of batches that the feed returns at once. Their assets and proposals are looked up together.
 const BATCHES_PER_READ_MAX: usize = 64;
@@ -20,6 +21,9 @@ type BatchChangesStream = BoxStream<'static, Vec<Result<BatchChanges, Problem>>>
 
 pub(super) struct ChangeFeed {
     pub(super) ledger: Ledger,
+    /// The client that subscribes, which determines the read credentials.
+    client: Client,
+    /// The parties to follow. If empty, the feed follows all parties that `client` may read.
     parties: Vec<Party>,
     pub(super) timeout: Duration,
     pub(super) end_cursor: Option<Cursor>,
@@ -31,7 +35,11 @@ pub(super) struct ChangeFeed {
 
 impl ChangeFeed {
     pub(super) fn new(ledger: &Ledger, parties: Vec<Party>, timeout: Duration, after: Option<Cursor>) -> Self {
-        Self { ledger: ledger.clone(), parties, timeout, end_cursor: None, cursor: after, subscription: None }
+        // Fix the read credentials now, so that the feed fails if one expires instead of omitting its party.
+        let client = ledger.client();
+        let client =
+            if parties.is_empty() { client.reading_as(client.parties_with_credentials()) } else { client.clone() };
+        Self { ledger: ledger.clone(), client, parties, timeout, end_cursor: None, cursor: after, subscription: None }
     }
 
     /// Returns the changes in the next batches, or `None` once the feed has reached its end cursor.
@@ -77,10 +85,10 @@ impl ChangeFeed {
 
     async fn receive_batches(&mut self) -> Result<Vec<BatchChanges>, Error> {
         loop {
-            let (ledger, parties, after) = (&self.ledger, &self.parties, self.cursor.as_ref());
+            let (ledger, client, parties, after) = (&self.ledger, &self.client, &self.parties, self.cursor.as_ref());
             let mut stream = match self.subscription.take() {
                 Some(stream) => stream,
-                None => ledger.retry_read(self.timeout, || subscribe(ledger, parties, after)).await?,
+                None => ledger.retry_read(self.timeout, || subscribe(ledger, client, parties, after)).await?,
             };
             let mut batches = Vec::new();
             let received_batches = stream.next().await.unwrap_or_default();
@@ -101,25 +109,31 @@ impl ChangeFeed {
     }
 
     /// Removes the batch's events that are at or before the feed's current cursor, or after its end cursor.
-    fn trim_to_range(&self, mut batch: BatchChanges) -> BatchChanges {
-        let (end, after, until) = (
-            self.ledger.cursor_at(&batch.head),
-            self.cursor.as_ref().map(Cursor::sort_key),
-            self.cursor_after(&batch.head).sort_key(),
-        );
-        batch.events.retain_mut(|it| {
-            it.parties.retain(|party| {
-                let sort_key = end.after_event(&it.event, Some(party)).sort_key();
-                after < Some(sort_key) && sort_key <= until
-            });
-            it.changes.retain(|change| it.parties.contains(&change.party));
-            !it.parties.is_empty()
-        });
-        batch
+    fn trim_to_range(&self, batch: BatchChanges) -> BatchChanges {
+        trim_to_range(batch, self.cursor.as_ref(), self.end_cursor.as_ref())
     }
 }
 
-async fn subscribe(ledger: &Ledger, parties: &[Party], after: Option<&Cursor>) -> Result<BatchChangesStream, Error> {
+/// Removes the events that are at or before `after`, or after `until`. Also removes the markers of holds.
+pub(super) fn trim_to_range(mut batch: BatchChanges, after: Option<&Cursor>, until: Option<&Cursor>) -> BatchChanges {
+    batch.events.retain_mut(|it| {
+        it.hide_hold_marker();
+        it.parties.retain(|party| {
+            let includes = |cursor: &Cursor| cursor.includes(batch.head.batch, &it.event, party);
+            !after.is_some_and(includes) && until.is_none_or(includes)
+        });
+        it.changes.retain(|change| it.parties.contains(&change.party));
+        !it.parties.is_empty()
+    });
+    batch
+}
+
+async fn subscribe(
+    ledger: &Ledger,
+    client: &Client,
+    parties: &[Party],
+    after: Option<&Cursor>,
+) -> Result<BatchChangesStream, Error> {
     let from_batch = match after {
         Some(cursor) => {
             let skips = is_injected(InjectedBug::CursorSkipsRestOfBatch) && cursor.0.last_event_position.is_some();
@@ -127,5 +141,5 @@ async fn subscribe(ledger: &Ledger, parties: &[Party], after: Option<&Cursor>) -
         }
         None => 1,
     };
-    Ok(ledger.client().watch_holding_changes(from_batch, parties).await?.ready_chunks(BATCHES_PER_READ_MAX).boxed())
+    Ok(client.watch_holding_changes(from_batch, parties).await?.ready_chunks(BATCHES_PER_READ_MAX).boxed())
 }

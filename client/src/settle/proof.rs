@@ -55,17 +55,15 @@ pub fn verify_proof(proof: &[u8], trusted: &mut dyn KeySource) -> Result<Settlem
         let signed = file.decimals(proved, &leg.asset).and_then(|_| file.description(&leg.asset));
         Transfer::new(leg, &Asset::new(leg.asset, signed.ok().map(|first| first.description.clone())))
     };
-    Ok(Settlement {
+    let net_legs = file.net_legs_of_capture(proved);
+    let legs = net_legs.as_deref().unwrap_or_else(|| without_hold_marker_leg(&proved.legs));
+    let settlement = Settlement {
         terms: proved.terms.filter(|_| proved.event == EventKind::Settled),
         references: proved.references.clone(),
         time: Some(proved.time),
-        ..Settlement::new(
-            State::Settled,
-            proved.transaction,
-            without_hold_marker_leg(&proved.legs).iter().map(transfer).collect(),
-        )
-        .with_event_kind(proved.event)
-    })
+        ..Settlement::new(State::Settled, proved.transaction, legs.iter().map(transfer).collect())
+    };
+    Ok(if net_legs.is_some() { settlement.into_capture() } else { settlement.with_event_kind(proved.event) })
 }
 
 impl Account {

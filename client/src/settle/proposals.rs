@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
+use ledger::reference_retention::ReferenceStatus;
 use ledger::view::LiveOutput;
 use ledger::{Contract, EventKind, Leg, Party, Rejection, Terms, TermsId};
 use proto::convert::{Consistency, Proposal, TermsStatus};
@@ -198,7 +199,8 @@ impl WriteOperation for AcceptProposalOperation {
 
     async fn find_existing_result(&self, call: &WriteCallContext) -> Result<Option<Settlement>, Error> {
         let ValidatedTrade { trade, legs, counterparty_reference: proposer_reference } = &self.0;
-        call.find_original_acceptance(trade.counterparty, proposer_reference, |_| legs.clone()).await
+        let status = call.reference_status().await?;
+        call.find_original_acceptance(status, trade.counterparty, proposer_reference, |_| legs.clone()).await
     }
 }
 
@@ -208,11 +210,11 @@ impl WriteCallContext {
     /// original's legs.
     pub(super) async fn find_original_acceptance(
         &self,
+        status: ReferenceStatus,
         proposer: Party,
         proposer_reference: &ReferenceForms,
         expected_legs: impl FnOnce(&[Leg]) -> Vec<Leg>,
     ) -> Result<Option<Settlement>, Error> {
-        let status = self.reference_status().await?;
         let Some((event, _)) = &status.found else { return Ok(None) };
         // Compare the terms too, because two proposals can have equal amounts. The proposer's reference is older than
         // the caller's, so it may already be pruned.

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use ledger::books::hold::{net_legs, payment_leg_of_hold};
 use ledger::reference_retention::ReferenceStatus;
 use ledger::view::LiveOutput;
-use ledger::{Contract, LogTime, Party, SettlementEvent, TermsId, TransactionId};
+use ledger::{Contract, Head, LogTime, Party, SettlementEvent, SettlementReference, TermsId, TransactionId};
 use proto::convert::{Consistency, Proposal, TermsStatus};
 use seams::compiled_once;
 use tokio::time::{sleep, timeout};
@@ -131,13 +132,17 @@ impl Account {
         party: Party,
         forms: &ReferenceForms,
     ) -> Result<ReferenceStatus, Error> {
-        write::look_up_reference_with(forms, |form| {
-            let client = self.client().clone();
-            self.state
-                .reference_lookups
-                .get((party, form.clone()), |all| async move { Ok(client.reference_statuses(&all).await?) })
-        })
-        .await
+        write::look_up_reference_with(forms, |form| self.status_of_exact_reference(party, form)).await
+    }
+
+    pub(super) async fn status_of_exact_reference(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<ReferenceStatus, Error> {
+        let client = self.client().clone();
+        let read = |all: Vec<_>| async move { Ok(client.reference_statuses(&all).await?) };
+        self.state.reference_lookups.get((party, reference.clone()), read).await
     }
 
     async fn find_final_settlement(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
@@ -160,12 +165,11 @@ impl Account {
     #[compiled_once]
     pub(super) async fn settlement_from_status(&self, status: ReferenceStatus) -> Result<Option<Settlement>, Error> {
         let Some((first, head)) = status.found else { return Ok(None) };
-        let assets = self.ledger().find_assets(assets_of(&first.legs).collect()).await?;
         if let Some((mut end, head)) = status.ended {
             copy_proposal_details(&mut end, &first);
-            return Ok(Some(Settlement::from_event(&end, &head, &assets)));
+            return self.settlement_from_event(end, &head).await.map(Some);
         }
-        let mut found = Settlement::from_event(&first, &head, &assets);
+        let mut found = self.settlement_from_event(first.clone(), &head).await?;
         if found.may_be_redemption() {
             found.kind = self.classify_self_payment(found.transaction).await?;
         }
@@ -185,6 +189,18 @@ impl Account {
             found.state = State::Expired;
         }
         Ok(Some(found))
+    }
+
+    /// Converts an event to a settlement. A captured hold includes its onward transfer.
+    async fn settlement_from_event(&self, mut event: SettlementEvent, head: &Head) -> Result<Settlement, Error> {
+        let onward = self.find_onward_legs(&event).await?;
+        let payment = payment_leg_of_hold(&event.legs).copied();
+        if let Some(payment) = &payment {
+            event.legs = net_legs(payment, &onward);
+        }
+        let assets = self.ledger().find_assets(assets_of(&event.legs).collect()).await?;
+        let settlement = Settlement::from_event(&event, head, &assets);
+        Ok(if payment.is_some() { settlement.into_capture() } else { settlement })
     }
 
     /// Determines whether an issuer's payment to itself is a redemption. A pruned transaction yields [`Kind::Other`].

@@ -32,13 +32,14 @@ pub struct Settlement {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Kind {
-    /// One party pays one or more others. A hold is a payment in the state [`State::Proposed`].
+    /// One party pays one or more others. A hold is a payment in the state [`State::Proposed`]. Its capture lists the
+    /// captured amount first, and then any further legs.
     Payment,
     /// An issuer creates new units and pays them to a party.
     Issue,
     /// An issuer destroys units of its asset. The transfer lists the holder as both payer and receiver.
     Redemption,
-    /// Several parties pay each other.
+    /// Several parties pay, as in a trade or a [transfer](super::Account::transfer).
     Trade,
     /// The settlement cannot be classified, because the ledger does not show who paid whom or has pruned the details.
     /// The balance changes in its event are still exact.
@@ -242,6 +243,11 @@ impl Settlement {
     /// a payment.
     pub(super) fn with_event_kind(self, event: EventKind) -> Self {
         if event == EventKind::Issued { Self { kind: Kind::Issue, ..self } } else { self }
+    }
+
+    /// Sets the kind of a captured hold, which remains a payment even if its onward transfer has other payers.
+    pub(super) fn into_capture(self) -> Self {
+        Self { kind: Kind::Payment, ..self }
     }
 
     /// Returns whether this is an issuer's payment to itself, which is how a redemption with a reference appears on the

@@ -370,7 +370,7 @@ impl WriteOperation for CompleteSwapOperation {
                     acceptance.verify_without_offer(&context, &terms, account.party(), &reference);
                 call.submit(vec![prepared_transaction.map_err(Error::from_swap_fault)?])
                     .await
-                    .and_then(|(outcome, _)| require_committed(outcome))
+                    .and_then(require_committed)
             }
         };
         let committed_transaction = committed_transaction.map_err(map_to_offer_expired)?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::reference_retention::ReferenceStatus;
-use ledger::{Body, LogTime, SettlementReference};
+use ledger::{AssetType, LogTime, Quantity, SettlementReference};
 use proto::ProblemKind;
 use proto::convert::Consistency;
 use seams::compiled_once;
@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::connection::{RESTORE_CHECK_INTERVAL, TIME_LEFT_FOR_RETRY_MIN, timeout_message};
 use super::reference_queue::QueueSlot;
 use super::{Account, Amount, Error, ErrorKind, Settlement, State, Transfer};
+use crate::funding::strategy::unbatched::redeem;
 use crate::funding::strategy::{self, Request, RequestLifetimeGuard, Settled, Unsettled};
 use crate::transaction::faults::Shortage;
 use crate::transaction::outcome::SignedSubmission;
@@ -171,8 +172,8 @@ impl WriteCallContext {
     /// Returns whether the call must check the ledger for a duplicate before its first attempt.
     pub(super) fn needs_duplicate_check(&self) -> Result<bool, Error> {
         let limit = self.account.not_after.map(|not_after| (not_after, self.account.client().now()));
-        if limit.is_some_and(|(not_after, now)| not_after > now.plus_millis(TIME_TO_NOT_AFTER_MS_MAX)) {
-            return Err(Error::invalid_argument("`not_after` is more than 30 days ahead: choose an earlier time"));
+        if let Some(Err(reason)) = limit.map(|(not_after, now)| check_not_after(not_after, now)) {
+            return Err(Error::invalid_argument(format_args!("`not_after` {reason}")));
         }
         let expects_repeat = self.account.state.writes_left_to_check_for_duplicates.load(Ordering::Relaxed) > 0;
         Ok(expects_repeat
@@ -260,44 +261,27 @@ impl WriteCallContext {
 
     /// Funds, signs and submits a write. `amounts` has the assets in which to report a shortage.
     pub(super) async fn execute(&self, write: &Write, amounts: &[Amount]) -> Result<Settled, Error> {
-        let Write::Request(request) = write else { return Box::pin(self.execute_alone(write, amounts)).await };
-        let result = self.enqueue_with_funding_strategy(request.clone(), None)?.await;
+        let result = if let Write::Request(request) = write {
+            self.enqueue_with_funding_strategy(request.clone(), None)?.await
+        } else if let Write::Redeem(leg) = write {
+            redeem(&*self.account.funding_strategy()?, *leg, &self.reference()?, self.account.not_after).await
+        } else {
+            return Box::pin(self.execute_unfunded(write)).await;
+        };
         result.map_err(|fault| self.funding_error(write, amounts, fault))
     }
 
-    /// Executes a write that the account's strategy cannot batch.
-    async fn execute_alone(&self, write: &Write, amounts: &[Amount]) -> Result<Settled, Error> {
+    /// Executes a write that needs none of the account's positions.
+    async fn execute_unfunded(&self, write: &Write) -> Result<Settled, Error> {
         let reference = write.content().map(|_| self.reference()).transpose()?;
-        let mut reserved = None;
-        if let Write::Redeem(leg) = write {
-            let strategy = self.account.funding_strategy()?;
-            let reservation = strategy.reserve_for_payment(*leg).await;
-            reserved = Some((reservation.map_err(|fault| self.funding_error(write, amounts, fault))?, strategy));
-        }
         let mut transaction = self.account.client().begin().await?;
         transaction.renew(transaction.context().with_expiry_limit(self.account.not_after));
-        reserved.iter().for_each(|(reservation, _)| reservation.add_to(&mut transaction));
         let members = write.build(transaction, self.account.party(), reference.as_ref());
-        let (outcome, body) = self.submit(members.map_err(Error::from_unsettled)?).await?;
-        if let Some((reservation, strategy)) = reserved {
-            reservation.finish_with_atomic_group_outcome(&strategy, &body, outcome.clone()).await;
-        }
-        Ok(Settled { transaction: body.id(), ..require_committed(outcome)? })
+        require_committed(self.submit(members.map_err(Error::from_unsettled)?).await?)
     }
 
-    /// Converts a failure to an [`Error`]. A `Shortage` does not name its asset, so the asset is inferred from the
-    /// required amount if that is unambiguous.
     pub(super) fn funding_error(&self, write: &Write, amounts: &[Amount], fault: Unsettled) -> Error {
-        let mut needs = write.required_funds(&self.account.party()).unwrap_or_default();
-        if let Unsettled::Shortage(Shortage::Insufficient { wanted, .. } | Shortage::Locked { wanted, .. }) = fault
-            && needs.len() > 1
-        {
-            needs.retain(|(_, needed)| *needed == wanted);
-        }
-        match amounts.iter().find(|amount| matches!(needs[..], [(asset, _)] if asset == amount.asset().id())) {
-            Some(amount) => amount.asset().payment_error(fault),
-            None => Error::from_unsettled(fault),
-        }
+        shortage_error(write.required_funds(&self.account.party()).unwrap_or_default(), amounts, fault)
     }
 
     pub(super) fn enqueue_with_funding_strategy(
@@ -311,18 +295,43 @@ impl WriteCallContext {
     }
 
     /// Signs and submits a transaction or an atomic group, and tries to resolve an unknown outcome until the deadline.
-    /// Also returns the first transaction's body. An error means that nothing was sent.
+    /// An error means that nothing was sent.
     #[compiled_once]
-    pub(super) async fn submit(&self, members: Vec<Prepared>) -> Result<(Outcome, Body), Error> {
+    pub(super) async fn submit(&self, members: Vec<Prepared>) -> Result<Outcome, Error> {
         let client = self.account.client();
         let signers = &[self.account.state.signer.as_dyn_signer()];
-        let (signed, body) = write::sign(client, &*signers[0], members).await.map_err(Error::from_unsettled)?;
+        let (signed, _) = write::sign(client, &*signers[0], members).await.map_err(Error::from_unsettled)?;
         let mut outcome = Outcome::from_group(self.account.ledger().0.submitter.enqueue(&signed).await.await);
         outcome = client.reauthorize_group(SignedSubmission::from_transactions(&signed), signers, outcome).await;
         let next_pause = || (Instant::now() < self.deadline).then(|| client.jittered_backoff(3));
         outcome = write::resolve_while(client, signers, outcome, next_pause).await;
         client.observe_log_time(&outcome);
-        Ok((outcome, body))
+        Ok(outcome)
+    }
+}
+
+/// Converts the failure of a party that had to pay `needs` to an [`Error`]. A `Shortage` does not name its asset, so
+/// the asset is inferred from the required amount if that is unambiguous.
+pub(super) fn shortage_error(mut needs: Vec<(AssetType, Quantity)>, amounts: &[Amount], fault: Unsettled) -> Error {
+    if let Unsettled::Shortage(Shortage::Insufficient { wanted, .. } | Shortage::Locked { wanted, .. }) = fault
+        && needs.len() > 1
+    {
+        needs.retain(|(_, needed)| *needed == wanted);
+    }
+    match amounts.iter().find(|amount| matches!(needs[..], [(asset, _)] if asset == amount.asset().id())) {
+        Some(amount) => amount.asset().payment_error(fault),
+        None => Error::from_unsettled(fault),
+    }
+}
+
+/// Checks that a write's deadline is not too far ahead.
+///
+/// # Errors
+/// Returns the cause and the remedy, as a sentence about the deadline without its subject.
+pub fn check_not_after(not_after: LogTime, now: LogTime) -> Result<(), &'static str> {
+    match not_after > now.plus_millis(TIME_TO_NOT_AFTER_MS_MAX) {
+        true => Err("is more than 30 days ahead: choose an earlier time"),
+        false => Ok(()),
     }
 }
 

@@ -19,7 +19,9 @@ pub struct Context {
 
 impl Context {
     /// Returns this context with its expiry capped at `limit`.
-    pub(crate) fn with_expiry_limit(self, limit: Option<LogTime>) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_expiry_limit(self, limit: Option<LogTime>) -> Self {
         Self { valid_until: limit.map_or(self.valid_until, |limit| limit.min(self.valid_until)), ..self }
     }
 

@@ -10,6 +10,9 @@ use proto::{Problem, ProblemKind};
 use crate::connection::client::Client;
 use crate::transaction::netted::as_netted_payment;
 
+/// The nonce that marks the event of an issuer's payment to itself as a redemption. Other payments have the nonce 0.
+pub const REDEMPTION_NONCE: u64 = 1;
+
 /// The parts of a write that a repeat must share with the original.
 #[derive(Debug, Clone)]
 pub struct Content {
@@ -80,7 +83,10 @@ pub fn have_same_legs(first: &[Leg], second: &[Leg]) -> bool {
 
 /// Returns whether an issuer's payment to itself is a redemption. Only the transaction body shows this, so the result
 /// is `None` for a pruned transaction.
-pub(crate) async fn is_redemption(client: &Client, payment: TransactionId) -> Result<Option<bool>, Problem> {
+///
+/// # Errors
+/// If no node responds.
+pub async fn is_redemption(client: &Client, payment: TransactionId) -> Result<Option<bool>, Problem> {
     Ok(fetch_body(client, payment, Consistency::Linearizable).await?.map(|body| body.atomic.is_some()))
 }
 

@@ -1,12 +1,13 @@
 //! Defines each kind of write: the funds that it needs, its transaction, and the content that a repeat must have.
 
-use ledger::books::hold::hold_marker_leg;
+use ledger::books::hold::payment_leg_of_hold;
 use ledger::view::LiveOutput;
-use ledger::{AssetDescription, AssetType, EventKind, Leg, Party, Quantity, SettlementReference};
+use ledger::{AssetDescription, AssetType, Contract, EventKind, Leg, LogTime, Party, Quantity, SettlementReference};
 use proto::convert::Proposal;
 
 use super::content::Content;
-use super::legs::required_funds;
+use super::joint::{JointWrite, add_capture};
+use super::legs::{allocations_to_settle, required_funds};
 use super::request::Request;
 use crate::transaction::builder::{TransactionBuilder, build_chained_atomic_group};
 use crate::transaction::faults::AccountFault;
@@ -42,6 +43,22 @@ impl Write {
         Self::Request(Request::pay(payer, receiver, asset, quantity, 0))
     }
 
+    /// Returns `party`'s acceptance of a proposal, which is a capture if the proposal is a hold for `party`.
+    #[must_use]
+    pub fn accept(proposal: Proposal, party: &Party, now: LogTime) -> Self {
+        match payment_leg_of_hold(&proposal.terms.legs).is_some_and(|payment| payment.receiver == *party) {
+            true => Self::Capture(Self::capturable(proposal, party, now)),
+            false => Self::Request(Request::Settle(proposal)),
+        }
+    }
+
+    /// Returns `hold` with the one allocation that its capture by `receiver` consumes.
+    #[must_use]
+    pub fn capturable(mut hold: Proposal, receiver: &Party, now: LogTime) -> Proposal {
+        hold.allocations.retain(|output| matches!(output.contract, Contract::Allocation(locked) if locked.leg == 0));
+        Proposal { allocations: allocations_to_settle(&hold.allocations, receiver, now), ..hold }
+    }
+
     /// Returns the content that a repeat must have, or `None` if the write takes no reference because it is safe to
     /// repeat without one.
     #[must_use]
@@ -49,7 +66,7 @@ impl Write {
         Some(match self {
             Self::Request(Request::Propose { terms, .. }) => Content::new(EventKind::Proposed, &terms.legs),
             Self::Request(Request::Settle(Proposal { terms, allocations })) if allocations.is_empty() => {
-                Content::new(if terms.legs.len() == 1 { EventKind::Paid } else { EventKind::Settled }, &terms.legs)
+                JointWrite::content_of_legs(&terms.legs)
             }
             Self::Request(Request::Settle(proposal)) | Self::Capture(proposal) => {
                 Content::of_acceptance(proposal.terms.id())
@@ -105,9 +122,7 @@ impl Write {
             Self::Issue(leg) => builder.issue(leg.asset, leg.receiver, leg.quantity),
             Self::Redeem(leg) if reference.is_some() => builder.transfer(party, party, leg.asset, leg.quantity),
             Self::Redeem(leg) => builder.redeem(leg.asset, party, leg.quantity),
-            Self::Capture(hold) => {
-                builder.settle(&hold.terms, &hold.allocations).issue_supply_for_leg(&hold_marker_leg(party))
-            }
+            Self::Capture(hold) => add_capture(builder, hold, party),
             Self::Describe(description) => builder.describe(description.clone()),
             Self::Reject(proposal) => builder.reject(&proposal.terms, &proposal.allocations, party),
             Self::Withdraw(allocations) => allocations.iter().fold(builder, TransactionBuilder::withdraw),

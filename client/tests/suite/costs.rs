@@ -245,6 +245,44 @@ async fn one_subscription_serves_ten_thousand_accounts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn past_balances_of_two_thousand_parties_take_one_pass() {
+    let fixture = CostFixture::open().await;
+    let customers = try_join_all((10..2_010).map(|number| fixture.ledger.account(key(number)))).await.unwrap();
+    let customers = Vec::from_iter(&customers);
+    fixture.pay_each(&fixture.alice, &customers).await;
+    let cursor = fixture.ledger.cursor().await.unwrap();
+    let bob = [&fixture.bob];
+    futures::future::join_all(customers[..200].iter().map(|customer| fixture.pay_each(customer, &bob))).await;
+    let read = async {
+        let balances = fixture.ledger.balances_at(customers.iter().map(|it| it.party()), &cursor).await.unwrap();
+        let cent = fixture.usd.minor_units(1).unwrap();
+        assert_eq!(balances.values().filter(|it| *it[0].total() == cent).count(), 2_000);
+    };
+    assert_eq!(fixture.measure(read).await.requests.iter().filter(|it| it.starts_with("watch")).count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_account_releases_the_expired_hold_of_an_exited_process() {
+    for is_payer in [true, false] {
+        let fixture = CostFixture::open().await;
+        let (customer, shop, funds) = (key(10), key(11), fixture.usd.amount("5").unwrap());
+        fixture.alice.pay("funds-2", customer.party(), funds.clone()).await.unwrap();
+        let observer = if is_payer { customer.clone() } else { shop.clone() };
+        let account = fixture.ledger.account(observer).await.unwrap();
+        let mut events = account.events(Some(fixture.ledger.cursor().await.unwrap()));
+
+        let worker = connect(&fixture.local_ledger, &fixture.node).await;
+        let placed =
+            worker.account(customer).await.unwrap().hold("H", shop.party(), funds, Duration::from_secs(5)).await;
+        worker.close().await;
+        assert_eq!(events.next().await.unwrap().unwrap().settlement(), &placed.unwrap());
+        fixture.local_ledger.clock().advance(Duration::from_secs(60));
+        let expiry = tokio::time::timeout(Duration::from_secs(60), events.next()).await.unwrap().unwrap().unwrap();
+        assert_eq!((expiry.settlement().state(), expiry.changes()), (client::settle::State::Expired, &[][..]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn concurrent_swaps_share_their_polls_and_split_funds_concurrently() {
     let fixture = &CostFixture::open().await;
     let swaps = |burst: u32| {

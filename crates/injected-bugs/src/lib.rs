@@ -247,6 +247,10 @@ injected_bugs! {
     RepeatContentUnchecked;
     /// The SDK signs transactions that are valid beyond the caller's `not_after`.
     NotAfterIgnored;
+    /// A capture with several further legs omits the last of them.
+    CaptureOmitsOnwardLeg;
+    /// The SDK releases an expired hold only in the process that placed it.
+    ExpiredHoldLeftLocked;
     /// An event stream that resumes within a batch skips the rest of that batch.
     CursorSkipsRestOfBatch;
     /// The SDK leaves the reference out of a payment.

@@ -17,6 +17,7 @@ use crate::base::recent_activity::RecentActivity;
 use crate::files::{LinePlanner, LineRunner, LineSettlementLookup, Spool, TradeFileService, TradeMatcher};
 use crate::history::assets::AssetCache;
 use crate::history::calendar::Calendar;
+use crate::history::changes::ChangeReader;
 use crate::history::follower::LedgerFollower;
 use crate::history::holdings::Holdings;
 use crate::history::journal::{self, Journal, read_previous_parties};
@@ -80,6 +81,8 @@ pub struct Engine {
     spool: Arc<Spool>,
     trade_file_service: TradeFileService,
     event_reader: JournalReader,
+    change_reader: ChangeReader,
+    proposals: Arc<ProposalService>,
     proof_archiver: ProofArchiver,
     startup_recovery: StartupRecovery,
     /// Whether the engine has caught up with the ledger since it started.
@@ -130,8 +133,8 @@ impl Engine {
         let assets = AssetCache::new(&client, &journal, &names);
         let follower = LedgerFollower::new(&client, &journal, &names, &assets, &recent_activity);
         let warnings = PruningWarnings::new(&client, &names, &follower);
-        let presenter = SettlementPresenter::new(&client, &names, &assets, &warnings);
         let lookup = SettlementLookup::new(&client, &journal, &names, &follower, &warnings);
+        let presenter = SettlementPresenter::new(&client, &names, &assets, &warnings, &lookup);
         let controls = ControlLog::new(&client, &names, &journal, &follower, &lookup, &calendar);
         let stop_enforcer =
             SettlementStopEnforcer::new(rules, &controls, &lookup, DailyTotals::new(&journal, &calendar));
@@ -194,6 +197,7 @@ impl Engine {
             trade_file_service: TradeFileService::new(&spool, &directory, &follower, &warnings, &holdings, lines),
             startup_recovery: StartupRecovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
             event_reader: JournalReader::new(&journal, &names, &assets, &follower, started.subscribe()),
+            change_reader: ChangeReader::new(&client, &names, &follower),
             proof_archiver: ProofArchiver::new(&client, &journal, &follower),
             statements: StatementService::new(&client, &journal, &names, &follower, &holdings, &calendar, movements),
             has_started: started,
@@ -206,6 +210,7 @@ impl Engine {
             follower,
             settlement_lookup: lookup,
             direct_sender,
+            proposals,
             settler,
             dry_run_service: dry_runs,
             instruction_service,
@@ -228,8 +233,12 @@ impl Engine {
                 return fault;
             }
             self.has_started.send_replace(true);
-            let maintenance =
-                futures::future::join3(self.names.run_reload_loop(), self.proof_archiver.run(), statement_recorder);
+            let maintenance = futures::future::join4(
+                self.names.run_reload_loop(),
+                self.proof_archiver.run(),
+                statement_recorder,
+                Box::pin(self.proposals.release_expired_forever()),
+            );
             tokio::select! {
                 biased;
                 (never, ..) = maintenance => never,
@@ -292,6 +301,11 @@ impl Engine {
     /// Returns the reader that pages through the journal's events from a cursor.
     pub fn event_reader(&self) -> &JournalReader {
         &self.event_reader
+    }
+
+    /// Returns the reader of the SDK's change events and balances.
+    pub fn change_reader(&self) -> &ChangeReader {
+        &self.change_reader
     }
 
     /// Returns the store of settlement proofs, which also covers settlements that the ledger has pruned.

@@ -13,3 +13,4 @@ pub(crate) mod reader;
 pub(crate) mod proofs;
 pub(crate) mod holdings;
 pub(crate) mod statements;
+pub(crate) mod changes;

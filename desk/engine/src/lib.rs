@@ -44,7 +44,7 @@ pub use base::disk::memory::MemoryDisk;
 pub use base::disk::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
 pub use base::error::{APPROVAL_RESOURCE_KIND, DeskFault, EngineError, outcome_unknown_error, report_storage_failure};
 pub use base::expiry::parse_expiry_duration;
-pub use base::keys::{KeyService, LoadedSigners, PartyFiles};
+pub use base::keys::{KeyService, LoadedSigners, PartyFiles, StoredKey};
 pub use base::recent_activity::{ACTIVITY_WINDOW_SECONDS, ActivitySample, RecentActivity};
 pub use engine::{Engine, EngineOptions};
 pub use files::{
@@ -52,6 +52,7 @@ pub use files::{
     SpooledFile, TradeFileExecution, TradeFileService,
 };
 pub use history::assets::{AssetCache, AssetDecimals};
+pub use history::changes::{BalanceSheet, ChangePage, ChangeReader, ChangeView, ChangesRequest};
 pub use history::follower::LedgerFollower;
 pub use history::holdings::{CachedBalances, HoldingBalance, HoldingBalances, Holdings};
 pub use history::journal::{
@@ -59,7 +60,7 @@ pub use history::journal::{
     SettlementFilter,
 };
 pub use history::lookup::{FoundSettlement, SettlementLookup};
-pub use history::names::{NameRegistry, NameWarning, WarningSubject};
+pub use history::names::{NameRegistry, NameWarning, PRIVATE_LEDGER_PARTIES_MAX, WarningSubject};
 pub use history::proofs::{ProofArchiver, SettlementProofs};
 pub use history::reader::{EventStreamItem, GapView, JournalEventStream, JournalReader, ReadPage, ReadRequest};
 pub use history::statements::{
@@ -77,7 +78,7 @@ pub use model::calendar::DeskTimeZone;
 pub use model::calendar::SettlementDate;
 pub use model::caller::{Caller, UnrestrictedCaller};
 pub use model::control::HoldPrivilege;
-pub use model::instruction::{AdditionalReferences, Instruction, InstructionAction};
+pub use model::instruction::{AdditionalReferences, Instruction, InstructionAction, InstructionLeg};
 pub use model::position::JournalCursor;
 pub use model::record::{SettlementRecord, SettlementStatus, format_rfc3339};
 pub use model::request::Amendment;

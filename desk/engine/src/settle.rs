@@ -1,6 +1,7 @@
 //! Writes to the ledger: resolves instructions, checks them, and submits each reference once.
 
 pub(crate) mod swap;
+pub(crate) mod capture;
 pub(crate) mod resolver;
 pub(crate) mod ordering;
 pub(crate) mod strategies;

@@ -94,7 +94,7 @@ pub(super) struct InstructionResult {
     problem: Option<Box<ProblemDetails>>,
 }
 
-/// Pay, issue, swap, propose, accept, reject or withdraw
+/// Pay, issue, redeem, transfer, hold, capture, swap, propose, accept, reject or withdraw
 ///
 /// Responds when the outcome is final. Resubmitting an instruction to any desk returns the same settlement.
 ///

@@ -1,4 +1,4 @@
-//! Handlers that list and add parties, and return their balances.
+//! Handlers that list and add parties, return their balances, and merge their positions.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use rest::{HttpFailure, PathParameter, QueryParameters, parse_field};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::guard::{JsonBody, MayAdminister, MaySee};
+use super::guard::{JsonBody, MayAdminister, MaySee, MaySettle};
 use super::{DeskState, JsonResult};
 use crate::desk::Desk;
 use crate::period::parse_period_end;
@@ -188,4 +188,40 @@ pub(super) async fn get_balances(
     }
     balances.sort_by(|one, other| one.asset.cmp(&other.asset));
     Ok(Json(balances))
+}
+
+/// The positions to merge.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({ "asset": "USD" })))]
+pub(super) struct Merge {
+    /// The asset, such as `USD`.
+    asset: String,
+}
+
+/// The result of a merge.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Merged {
+    /// The number by which the party's positions were reduced.
+    merged: usize,
+}
+
+/// Merge a party's positions
+///
+/// Each payment that a party receives is a position of its own until the party spends it. Call this periodically for a
+/// party that only receives, such as a fee account, to keep its balances cheap to read. No balance changes.
+#[utoipa::path(post, path = "/v1/parties/{party}/merge", tag = "settlements", params(("party" = String, Path, example = "alice")),
+    request_body = Merge, responses((status = 200, description = "The positions are merged", body = Merged)))]
+pub(super) async fn merge_positions(
+    State(desk): DeskState,
+    MaySettle(principal): MaySettle,
+    PathParameter(party): PathParameter,
+    JsonBody(merge): JsonBody<Merge>,
+) -> JsonResult<Merged> {
+    let party = desk.engine.names().resolve_party("party", &party)?;
+    principal.token.check_may_act_for(&party)?;
+    let asset = desk.engine.names().resolve_asset("asset", &merge.asset)?;
+    Ok(Json(Merged {
+        merged: desk.engine.direct_sender().merge_positions(&party, asset).await.map_err(http_failure)?,
+    }))
 }

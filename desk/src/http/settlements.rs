@@ -143,7 +143,7 @@ pub(super) async fn get_settlement(
         .settlement_lookup()
         .find_by_reference(&principal.token.visibility(), &reference, query.party)
         .await?;
-    Ok(Json(desk.engine.presenter().view_of_lookup_result(&found).await?))
+    Ok(Json(desk.engine.presenter().view_of_lookup_result(&principal.token.visibility(), &found).await?))
 }
 
 /// The receipt for a settlement's last event. Pass it unchanged to `seriatim verify receipt` to verify it offline.
@@ -191,7 +191,7 @@ pub(super) async fn get_receipt(
         desk.engine.assets().refresh_description(&signed.first.description.asset).await?;
     }
     Ok(Json(SettlementReceipt {
-        settlement: desk.engine.presenter().view_of_lookup_result(&found).await?,
+        settlement: desk.engine.presenter().view_for_receipt(&found).await?,
         canonical: hex::encode(canonical_bytes(&last_proof.receipt)),
         transaction_canonical: hex::encode(last_proof.transaction),
         earlier_transactions: earlier.iter().map(|proof| hex::encode(&proof.transaction)).collect(),

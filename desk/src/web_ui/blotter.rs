@@ -244,7 +244,7 @@ async fn render_settlement_from_ledger(
     Ok(html! {
         section #remembered .summary {
             p { (status_badge(record.status())) " " (time_markup(record.time, desk.engine.client().now())) " UTC, in transaction " (super::components::short_id(record.transaction)) }
-            (legs_markup(desk, &decimals, &record.legs, 3))
+            (legs_markup(desk, &decimals, &record, 3))
             p .hint { "This settlement is not in the desk's journal, but the ledger retains its reference and will \
                 not settle it again." }
             (super::components::duplicate_warnings_markup(&desk.engine.presenter().pruning_warnings().for_settlement(&record, None).await))
@@ -262,7 +262,7 @@ pub(super) async fn render_table(desk: &Desk, records: &[SettlementRecord]) -> R
                 @for record in records {
                     tr {
                         td { a href=(settlement_path(record)) { (untrusted_text_markup(desk.engine.presenter().display_reference(record, None).unwrap_or("No reference"))) } }
-                        td { (legs_markup(desk, &decimals, &record.legs, 3)) }
+                        td { (legs_markup(desk, &decimals, record, 3)) }
                         td { (status_badge(record.status())) }
                         td { @if record.is_from_ledger_state() { "before " } (time_markup(record.time, now)) }
                     }

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use client::{visible_text, with_decimals};
 use desk_engine::{AssetDecimals, SettlementRecord, SettlementStatus, format_rfc3339};
-use ledger::{AssetType, Leg, LogTime, Party};
+use ledger::{AssetType, LogTime, Party};
 use maud::{Markup, html};
 use proto::Problem;
 use rest::ProblemDetails;
@@ -121,7 +121,8 @@ pub(super) fn amount_markup(
 }
 
 /// Renders up to `legs_max` legs, one per line.
-pub(super) fn legs_markup(desk: &Desk, decimals: &AssetDecimals, legs: &[Leg], legs_max: usize) -> Markup {
+pub(super) fn legs_markup(desk: &Desk, decimals: &AssetDecimals, record: &SettlementRecord, legs_max: usize) -> Markup {
+    let legs = record.visible_legs();
     let shown_legs =
         legs.iter().take(legs_max).map(|leg| (leg, amount_markup(desk, decimals, &leg.asset, leg.quantity)));
     html! {
@@ -130,7 +131,7 @@ pub(super) fn legs_markup(desk: &Desk, decimals: &AssetDecimals, legs: &[Leg], l
                 li {
                     span .between {
                         (party_markup(desk, &leg.payer))
-                        @if leg.payer == leg.receiver { span .to { " issues" } } @else {
+                        @if leg.payer == leg.receiver { span .to { @if record.is_redemption() { " redeems" } @else { " issues" } } } @else {
                             span .to role="img" aria-label="pays" { " → " } (party_markup(desk, &leg.receiver))
                         }
                     }

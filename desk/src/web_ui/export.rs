@@ -67,7 +67,7 @@ pub(super) async fn download(
 /// Writes a settlement to the CSV table: one row for a payment or a two-leg swap, and otherwise one row per leg.
 fn add_rows(desk: &Desk, decimals: &AssetDecimals, table: &mut CsvWriter, record: &SettlementRecord) {
     let book = desk.engine.names().address_book();
-    let rows: Vec<(&Leg, Option<&Leg>)> = match record.legs.as_slice() {
+    let rows: Vec<(&Leg, Option<&Leg>)> = match record.visible_legs() {
         [leg, return_leg] if (leg.payer, leg.receiver) == (return_leg.receiver, return_leg.payer) => {
             vec![(leg, Some(return_leg))]
         }
@@ -75,6 +75,13 @@ fn add_rows(desk: &Desk, decimals: &AssetDecimals, table: &mut CsvWriter, record
     };
     let kinds = [(EventKind::Paid, "payment"), (EventKind::Issued, "issue")];
     let kind = kinds.into_iter().find(|(event, _)| *event == record.event_kind).map_or("swap", |(_, kind)| kind);
+    let kind = if record.is_redemption() {
+        "redemption"
+    } else if record.is_hold() {
+        "payment"
+    } else {
+        kind
+    };
     for (leg, return_leg) in rows {
         let mut amounts = [const { (String::new(), String::new()) }; 2];
         for (cells, leg) in amounts.iter_mut().zip([leg].into_iter().chain(return_leg)) {

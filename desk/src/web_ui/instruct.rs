@@ -72,6 +72,12 @@ pub(super) async fn show_review(
             "This locks the funds that the party delivers. The proposal can be withdrawn until the \
                 counterparty accepts.",
         ),
+        InstructionAction::Hold
+        | InstructionAction::Capture
+        | InstructionAction::Transfer
+        | InstructionAction::Redeem => {
+            return Err(Problem::bad_request("action", "has no form: send it to POST /v1/settlements").into());
+        }
         InstructionAction::Reject => ("Reject", "Nothing settles, and the locked funds return to the proposer."),
         InstructionAction::Withdraw => ("Withdraw", "Nothing settles, and the locked funds are released."),
     };

@@ -86,7 +86,7 @@ async fn render(ui_request: UiRequest, position: JournalCursor, form: FilledForm
     let body = html! {
         #summary data-live {
             .heading { h1 { (untrusted_text_markup(title)) " " (status_badge(record.status())) } }
-            section .card.summary { (legs_markup(desk, &decimals, &record.legs, LEGS_MAX)) (render_details(desk, record)) }
+            section .card.summary { (legs_markup(desk, &decimals, record, LEGS_MAX)) (render_details(desk, record)) }
         }
         @if let Err(unknown) = record.check_outcome_known() { (unavailable_notice(&unknown)) }
         (super::components::duplicate_warnings_markup(&desk.engine.presenter().pruning_warnings().for_settlement(record, None).await))

@@ -209,6 +209,7 @@ fn describe_movement(desk: &Desk, movement: &Movement) -> Markup {
         MovementKind::Swap => ("Swap", " with "),
         MovementKind::Lock => ("Locked", " for "),
         MovementKind::Unlock => ("Unlocked", " for "),
+        MovementKind::Transfer if movement.reference.is_some() => ("Redemption", direction),
         MovementKind::Transfer => ("Transfer without a reference", direction),
         MovementKind::Unknown => ("Transaction missing from the journal", direction),
         MovementKind::Gap => ("Sum of pruned movements", direction),

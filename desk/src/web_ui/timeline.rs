@@ -73,7 +73,7 @@ async fn render_inputs_and_outputs(
         Some(Intent::Movements(movements)) => movements,
         Some(Intent::Command(_)) => {
             let received = |leg: &Leg| Position { asset: leg.asset, owner: leg.receiver, quantity: leg.quantity };
-            let received: Vec<Contract> = record.legs.iter().map(received).map(Contract::Position).collect();
+            let received: Vec<Contract> = record.visible_legs().iter().map(received).map(Contract::Position).collect();
             let received = render_contracts(desk, received.iter().collect()).await?.unwrap_or_default();
             return Ok([note("chosen by the ledger, with change returned"), received]);
         }
@@ -81,7 +81,7 @@ async fn render_inputs_and_outputs(
     };
     let belongs = |contract: &&Contract| match contract {
         Contract::Position(position) => {
-            record.involves(&position.owner) && record.legs.iter().any(|leg| leg.asset == position.asset)
+            record.involves(&position.owner) && record.visible_legs().iter().any(|leg| leg.asset == position.asset)
         }
         Contract::Allocation(locked) => Some(locked.terms) == record.terms_id,
         Contract::Grant(_) => false,
@@ -115,15 +115,17 @@ fn settlement_inputs_and_outputs(
     let positions_and_allocations = |locked: Vec<Allocation>| -> (Vec<Contract>, Vec<Contract>) {
         locked.into_iter().map(|it| (position(it.return_to, it.asset, it.quantity), Contract::Allocation(it))).unzip()
     };
-    let received_positions = record.legs.iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)).collect();
+    let received_positions =
+        record.visible_legs().iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)).collect();
     match record.event_kind {
         EventKind::Issued => [Vec::new(), received_positions],
         EventKind::Paid | EventKind::Settled => {
             let locked = allocations(inputs);
-            let paid = (0..).zip(&record.legs).map(|(number, leg)| match locked.iter().find(|it| it.leg == number) {
-                Some(locked) => Contract::Allocation(*locked),
-                None => position(leg.payer, leg.asset, leg.quantity),
-            });
+            let paid =
+                (0..).zip(record.visible_legs()).map(|(number, leg)| match locked.iter().find(|it| it.leg == number) {
+                    Some(locked) => Contract::Allocation(*locked),
+                    None => position(leg.payer, leg.asset, leg.quantity),
+                });
             [paid.collect(), received_positions]
         }
         EventKind::Proposed => {

@@ -39,4 +39,6 @@ mod stops;
 mod calendar;
 mod fairness;
 mod swaps;
+mod transfers;
+mod changes;
 mod trust;

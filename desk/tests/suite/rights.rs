@@ -12,9 +12,13 @@ fn every_route_refuses_a_token_without_the_required_right() {
             (
                 "see",
                 "GET",
-                "settlements settlements/x settlements/x/receipt settlements/x/proof events?after=x parties parties/x/balances assets assets/x",
+                "settlements settlements/x settlements/x/receipt settlements/x/proof events?after=x changes balances parties parties/x/balances assets assets/x",
             ),
-            ("settle", "POST", "settlements prepare prepare/description prepare/pass passes submit"),
+            (
+                "settle",
+                "POST",
+                "settlements prepare prepare/description prepare/pass passes submit parties/x/merge",
+            ),
             ("administer", "POST", "parties assets tokens"),
             ("administer", "GET", "tokens"),
             ("administer", "DELETE", "tokens/x"),

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use injected_bugs::{InjectedBug, is_injected};
 
 use super::balance::{AssetBalance, MinorUnits};
+use super::hold::{is_hold_marker_balance, is_hold_marker_receiver};
 use super::movement::{PartyEffect, PartyMovement};
 use crate::effects::index_to_u16;
 use crate::view::LiveOutput;
@@ -100,6 +101,13 @@ impl BalanceChangeEvent {
         let parties = self.parties.iter().copied().filter(&is_watched).collect();
         let changes = self.changes.iter().copied().filter(|change| is_watched(&change.party)).collect();
         Self { event: self.event.clone(), source: self.source, parties, changes }
+    }
+
+    /// Removes a hold's marker from the changes, and the marker's receiver from the parties unless it has other changes.
+    pub fn hide_hold_marker(&mut self) {
+        self.changes.retain(|change| !is_hold_marker_balance(&change.party, &change.asset));
+        let has_change = |party: &Party| self.changes.iter().any(|change| change.party == *party);
+        self.parties.retain(|party| !is_hold_marker_receiver(party) || has_change(party));
     }
 
     fn new(event: SettlementEvent, source: EventSource, changes: Vec<BalanceChange>) -> Self {

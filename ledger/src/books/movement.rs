@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::balance::{AssetBalance, AssetBalances, MinorUnits, add_to_balance};
-use super::hold::without_hold_marker_leg;
+use super::hold::{payment_leg_of_hold, without_hold_marker_leg};
 use crate::{Allocation, AssetType, Contract, EventKind, Leg, LogTime, Party, TermsId};
 
 /// An event's kind, terms and legs.
@@ -12,7 +12,7 @@ pub type EventContent<'a> = (EventKind, Option<TermsId>, &'a [Leg]);
 /// Why a balance has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MovementCause {
-    /// A payment with a reference.
+    /// A payment with a reference, or a captured hold.
     Payment,
     /// An issuance of new supply that has a reference.
     Issue,
@@ -124,6 +124,7 @@ impl PartyEffect {
         let cause = match kind {
             EventKind::Paid => MovementCause::Payment,
             EventKind::Issued => MovementCause::Issue,
+            EventKind::Settled if payment_leg_of_hold(legs).is_some() => MovementCause::Payment,
             EventKind::Settled => MovementCause::Swap,
             EventKind::Proposed | EventKind::Rejected | EventKind::Withdrawn | EventKind::Expired => return,
         };

@@ -331,7 +331,11 @@ impl FirmApplications {
                 .settlement_lookup()
                 .find_by_reference(&desk_engine::Visibility::ALL, &reference, Some(trader.name().to_owned()))
                 .await?;
-            engine.presenter().view_of_lookup_result(&found).await.map(|view| (view, found.warning.is_some()))
+            engine
+                .presenter()
+                .view_of_lookup_result(&desk_engine::Visibility::ALL, &found)
+                .await
+                .map(|view| (view, found.warning.is_some()))
         });
         let (is_true, response) = match found.await {
             Some(Ok((view, is_unconfirmed))) => {

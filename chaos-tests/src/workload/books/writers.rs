@@ -5,17 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use client::settle::{Error, ErrorKind, Settlement};
+use client::settle::{Amount, Error, ErrorKind, Legs, Settlement};
 use client::{Account as Wallet, Client, Key, Signer};
 use desk_engine::{
-    ContentionStrategySettings, DeskFault, Engine, EngineOptions, KeyService, MemoryDisk, UnrestrictedCaller,
+    ContentionStrategySettings, DeskFault, Engine, EngineError, EngineOptions, KeyService, MemoryDisk,
+    UnrestrictedCaller,
 };
 use futures::future::{join, try_join_all};
-use ledger::Quantity;
-use serde_json::json;
+use ledger::{Contract, Party, Quantity};
+use seams::TaskGroup;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{CALL_TIMEOUT, Session};
+use super::{CALL_TIMEOUT, Session, TaskGuard};
 use crate::check::Property;
 
 #[derive(Debug, Clone, Copy)]
@@ -24,29 +26,59 @@ pub(super) enum WriteKind {
     WalletTransfer,
     WalletRedemption,
     DeskPayment,
+    DeskRedemption,
     PayMany,
     Redeem,
     Capture,
     Withdraw,
+    /// The SDK captures part of the desk's hold, and pays a fee from it.
+    CaptureWithFee,
+    /// The desk captures part of the SDK's hold, and pays a fee from it.
+    DeskCaptureWithFee,
+    /// The SDK and the desk race to make the same transfer, which has two payers.
+    Transfer,
+    Merge,
+    /// A customer's process places a short hold and exits.
+    AbandonedHold,
 }
 
 impl WriteKind {
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::WalletIssue,
         Self::WalletTransfer,
         Self::WalletRedemption,
         Self::DeskPayment,
+        Self::DeskRedemption,
         Self::PayMany,
         Self::Redeem,
         Self::Capture,
         Self::Withdraw,
+        Self::CaptureWithFee,
+        Self::DeskCaptureWithFee,
+        Self::Transfer,
+        Self::Merge,
+        Self::AbandonedHold,
     ];
+
+    const fn requires_issuer(self) -> bool {
+        matches!(self, Self::WalletIssue | Self::WalletRedemption | Self::DeskRedemption | Self::Redeem)
+    }
+
+    /// The model of a write: the changes of the payer, the receiver and the third party, in multiples of its amount.
+    const fn changes(self) -> [i128; 3] {
+        match self {
+            Self::PayMany | Self::CaptureWithFee | Self::DeskCaptureWithFee | Self::Transfer => [-2, 1, 1],
+            _ => [-1, 1, 0],
+        }
+    }
 }
 
 pub(super) struct Writers<'a> {
     session: &'a Session,
     wallets: Vec<Wallet>,
-    desk: Arc<Engine>,
+    pub(super) desk: Arc<Engine>,
+    /// A party whose account is open only while it places a hold.
+    customer: Key,
 }
 
 #[derive(Debug)]
@@ -71,7 +103,8 @@ impl<'a> Writers<'a> {
             || (firm.configure_client)(Client::builder().sign_observed_head(true).deadline(CALL_TIMEOUT)).connect();
         let client = connect()?;
         let wallets = try_join_all(firm.keys.clone().map(|key| Wallet::open(&client, key))).await?;
-        for key in &firm.keys {
+        let customer = Key::from_seed(firm.rng.key_seed());
+        for key in firm.keys.iter().chain([&customer]) {
             ensure!(
                 wallets[0]
                     .issue(session.asset.id().symbol, key.party(), Quantity::new(1_000_000))
@@ -92,7 +125,7 @@ impl<'a> Writers<'a> {
         };
         let desk = Engine::open(connect()?, options)?;
         drop(seams::tasks::spawn(Arc::clone(&desk).run()));
-        Ok(Self { session, wallets, desk })
+        Ok(Self { session, wallets, desk, customer })
     }
 
     pub(super) async fn write(&self, kind: WriteKind) -> Result<()> {
@@ -102,38 +135,58 @@ impl<'a> Writers<'a> {
 
     async fn attempt_write(&self, kind: WriteKind) -> Result<()> {
         let Session { firm, accounts, asset, .. } = self.session;
-        let requires_issuer = matches!(kind, WriteKind::WalletIssue | WriteKind::WalletRedemption | WriteKind::Redeem);
-        let first = if requires_issuer { 0 } else { usize::try_from(firm.rng.between(0..=2))? };
+        let first = if kind.requires_issuer() { 0 } else { usize::try_from(firm.rng.between(0..=2))? };
         let [payer, receiver, third] = [0, 1, 2].map(|offset| &accounts[(first + offset) % 3]);
         let (units, reference) = (i128::from(firm.rng.between(1..=20)), &format!("B-{}", firm.rng.next_u64()));
         let (amount, quantity, wallet, to) =
             (asset.minor_units(units)?, Quantity::new(units), &self.wallets[first], receiver.party());
         let reset_count_at_start = {
             let mut mirror = firm.mirror.lock();
-            let paid = if matches!(kind, WriteKind::PayMany) { 2 * units } else { units };
-            let changes = [(payer, -paid), (receiver, units), (third, units)];
-            mirror
-                .expected_changes
-                .extend(changes.map(|(account, change)| ((account.party(), reference.clone()), change)));
+            for (account, factor) in [payer, receiver, third].into_iter().zip(kind.changes()) {
+                mirror.expected_changes.insert((account.party(), reference.clone()), factor * units);
+            }
             mirror.reset_count()
         };
         let expires_in = Duration::from_secs(firm.rng.between(1..=20));
         let hold = || payer.hold(reference, to, amount.clone(), expires_in);
+        let (double, triple) = (asset.minor_units(2 * units)?, asset.minor_units(3 * units)?);
+        let [payer_name, receiver_name, third_name] = [payer, receiver, third].map(|it| it.party().address());
+        let text = |factor: i128| format!("{} {asset}", factor * units);
+        let fee = json!({ "payer": receiver_name, "receiver": third_name, "amount": text(1) });
+        let instruct = |action: &str, party: &str, mut instruction: Value| {
+            (instruction["action"], instruction["party"]) = (action.into(), party.into());
+            instruction["reference"] = reference.as_str().into();
+            Box::pin(self.instruct_desk(instruction))
+        };
         match kind {
             WriteKind::WalletIssue => return ensure_committed(&wallet.issue(asset.id().symbol, to, quantity).await?),
             WriteKind::WalletTransfer => return ensure_committed(&wallet.transfer(to, asset.id(), quantity).await?),
             WriteKind::WalletRedemption => return ensure_committed(&wallet.redeem(asset.id().symbol, quantity).await?),
             WriteKind::DeskPayment => {
-                let instruction = json!({
-                    "action": "pay", "reference": reference, "deliver": format!("{units} {asset}"),
-                    "party": payer.party().address(), "counterparty": to.address(),
-                });
-                self.desk.wait_until_started().await;
-                self.desk
-                    .settler()
-                    .settle(Arc::new(UnrestrictedCaller), 0, serde_json::from_value(instruction)?)
-                    .await?;
+                instruct("pay", &payer_name, json!({ "counterparty": receiver_name, "deliver": text(1) })).await?;
             }
+            WriteKind::DeskRedemption => instruct("redeem", &payer_name, json!({ "deliver": text(1) })).await?,
+            WriteKind::CaptureWithFee => {
+                let hold = json!({ "counterparty": receiver_name, "deliver": text(3), "expires_in": "20s" });
+                instruct("hold", &payer_name, hold).await?;
+                let legs = Legs::new().capture(payer.party(), None, double).pay(receiver, third.party(), amount);
+                self.write_twice(|| receiver.transfer(reference, &legs)).await?;
+            }
+            WriteKind::DeskCaptureWithFee => {
+                self.write_twice(|| payer.hold(reference, to, triple.clone(), expires_in)).await?;
+                let capture = json!({ "counterparty": payer_name, "receive": text(2), "legs": [fee] });
+                let first = instruct("capture", &receiver_name, capture.clone()).await;
+                first.or(instruct("capture", &receiver_name, capture).await)?;
+            }
+            WriteKind::Transfer => {
+                let legs = Legs::new().pay(payer, to, double).pay(receiver, third.party(), amount);
+                let transfer = json!({ "legs": [fee, { "receiver": receiver_name, "amount": text(2) }] });
+                let by_sdk = self.write_twice(|| payer.transfer(reference, &legs));
+                let (by_sdk, by_desk) = join(by_sdk, instruct("transfer", &payer_name, transfer)).await;
+                by_sdk.and(by_desk)?;
+            }
+            WriteKind::Merge => return Ok(receiver.merge(asset).await.map(drop)?),
+            WriteKind::AbandonedHold => return Box::pin(self.abandon_hold(reference, to, amount)).await,
             WriteKind::PayMany => {
                 let payments = [(to, amount.clone()), (third.party(), amount.clone())];
                 self.write_twice(|| payer.pay_many(reference, &payments)).await?;
@@ -155,6 +208,38 @@ impl<'a> Writers<'a> {
             }
         }
         firm.mirror.lock().record_acknowledged_write(reset_count_at_start, payer.party(), reference.clone());
+        Ok(())
+    }
+
+    /// Sends an instruction to the desk. No reference is used for two different instructions, so none may conflict.
+    async fn instruct_desk(&self, instruction: Value) -> Result<()> {
+        self.desk.wait_until_started().await;
+        let parsed = serde_json::from_value(instruction.clone())?;
+        let result = self.desk.settler().settle(Arc::new(UnrestrictedCaller), 0, parsed).await;
+        let is_conflict = matches!(result, Err(EngineError::ReferenceTaken(_)));
+        self.session.firm.mirror.lock().check(Property::CorrectResponses, !is_conflict, || {
+            format!("the desk answered {instruction} with {result:?}")
+        });
+        Ok(result.map(drop)?)
+    }
+
+    async fn abandon_hold(&self, reference: &str, to: Party, amount: Amount) -> Result<()> {
+        let process = TaskGuard(TaskGroup::new());
+        let place_hold = async {
+            let ledger = self.session.firm.connect().await?;
+            let customer = ledger.account(self.customer.clone()).await?;
+            customer.hold(reference, to, amount, Duration::from_secs(2)).await.map(drop)
+        };
+        Ok(process.0.scope(Box::pin(place_hold)).await?)
+    }
+
+    /// Fails unless the customer's abandoned holds have been released by the processes of their receivers.
+    pub(super) async fn ensure_holds_released(&self) -> Result<()> {
+        let client = (self.session.firm.configure_client)(Client::builder().deadline(CALL_TIMEOUT)).connect()?;
+        client.read_for(Arc::new(self.customer.clone()));
+        let outputs = client.all_holdings(&self.customer.party()).await?;
+        let is_locked = outputs.iter().any(|output| matches!(output.contract, Contract::Allocation(_)));
+        ensure!(!is_locked, "an abandoned hold is still locked");
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use ledger::governance::SignedChange;
 use ledger::merkle::assembly::ProofPlan;
 use ledger::merkle::verify_inclusion;
 use ledger::transaction::ReceivedTransaction;
-use ledger::{Head, Limits, OutcomeRecord, Receipt, SettlementEvent, SignedHead};
+use ledger::{Body, Head, Limits, OutcomeRecord, Receipt, SettlementEvent, SignedHead};
 use proto::{Problem, ProblemKind};
 
 use super::{ArchiveReader, to_problem};
@@ -38,6 +38,10 @@ impl ArchivedTransaction {
             outcome,
             transaction_bytes: bytes,
         })
+    }
+
+    pub(super) fn body(&self) -> Option<Body> {
+        Some(ReceivedTransaction::decode(&self.transaction_bytes).ok()?.into_transaction().body)
     }
 }
 

@@ -1,5 +1,5 @@
-//! The source of history for `verify ledger`, `proof show` and `backups find`: the archive, and the nodes if any
-//! respond.
+//! The source of history for `verify ledger`, `proof show`, `backups find` and `changes`: the archive, and the nodes if
+//! any respond.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -12,6 +12,7 @@ use client::verdict::{
 };
 use client::{AddressBook, InvalidProof, TrustedNodes, quoted_text, visible_text, with_decimals};
 use desk_engine::format_rfc3339;
+use ledger::books::hold::without_hold_marker_leg;
 use ledger::receipt::ReceiptFault;
 use ledger::{AssetType, EventKind, Head, Leg, Party, Quantity, RecordedOutcome, SignedHead};
 use serde_json::{Value, json};
@@ -209,12 +210,21 @@ impl<'a> VerificationReport<'a> {
             (ProofVerdict::Proposed, _) => "would pay",
             _ => "would have paid",
         };
+        let proved = self.file.transactions.iter().find(|it| it.receipt.record.transaction == settlement.transaction);
+        let is_in_group =
+            proved.and_then(|it| it.transaction.as_ref()).is_some_and(|it| it.transaction().body.atomic.is_some());
         let leg = |leg: &Leg| {
             let (payer, receiver) =
                 (self.name_formatter.format_party(&leg.payer), self.name_formatter.format_party(&leg.receiver));
-            format!("{payer} {verb} {receiver} {}", self.format_amount(settlement, &leg.asset, leg.quantity))
+            let amount = self.format_amount(settlement, &leg.asset, leg.quantity);
+            match leg.payer == leg.receiver && leg.payer == leg.asset.issuer && verb == "pays" && is_in_group {
+                true => format!("{payer} starts a redemption of {amount}"),
+                false => format!("{payer} {verb} {receiver} {amount}"),
+            }
         };
-        let legs = match settlement.legs.as_slice() {
+        let net_legs = self.file.net_legs_of_capture(settlement);
+        let visible_legs = net_legs.as_deref().unwrap_or_else(|| without_hold_marker_leg(&settlement.legs));
+        let legs = match visible_legs {
             [] => "funds returned from terms that the file does not show".to_owned(),
             legs => legs.iter().map(leg).collect::<Vec<_>>().join(", and "),
         };
@@ -244,8 +254,7 @@ impl<'a> VerificationReport<'a> {
                 "the file does not show whether other funds were locked to these terms, earlier or later".to_owned(),
             );
         }
-        let assets =
-            settlement.legs.iter().map(|leg| leg.asset).chain(settlement.allocations.iter().map(|it| it.asset));
+        let assets = visible_legs.iter().map(|leg| leg.asset).chain(settlement.allocations.iter().map(|it| it.asset));
         for asset in BTreeSet::from_iter(assets) {
             if let Err(reason) = self.file.decimals(settlement, &asset) {
                 lines.push(format!("{} is in minor units: {reason}", self.name_formatter.format_asset(&asset)));

@@ -4,10 +4,12 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
+use client::write::is_redemption;
 use client::{
     AddressBook, Client, Consistency, ForgottenReferences, ReferenceForms, ReferenceStatus, TermsStatus, visible_text,
 };
 use json::receipts::ReceiptView;
+use ledger::EventKind;
 use ledger::description::assets_of;
 use ledger::identifier::canonical_bytes;
 use ledger::transaction::ReceivedTransaction;
@@ -60,12 +62,14 @@ pub(super) async fn find_by_reference(
         );
     } else {
         let name_formatter = NameFormatter::for_assets(client, book, event.legs.iter().map(|leg| leg.asset)).await?;
+        let is_self_payment = event.kind == EventKind::Paid && event.legs.iter().all(|leg| leg.payer == leg.receiver);
+        let is_redemption = is_self_payment && is_redemption(client, event.transaction).await? == Some(true);
         println!(
             "{status}\n{} at {}, {}: {}",
             event.transaction,
             event.sequence,
             history::format_log_time(head.log_time),
-            name_formatter.format_event(&event)
+            if is_redemption { name_formatter.format_redemption(&event) } else { name_formatter.format_event(&event) }
         );
     }
     Ok(ExitCode::SUCCESS)

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use client::holdings::CONCURRENT_LOOKUPS_MAX;
 use client::{AddressBook, Client, Consistency, Proposal};
 use futures::{StreamExt, stream};
+use ledger::books::hold::without_hold_marker_leg;
 use ledger::{Contract, LogTime, Party, SettlementReference, TermsId};
 use proto::Problem;
 use serde_json::Value;
@@ -76,7 +77,7 @@ fn print(
 ) {
     let terms = proposal.terms.id();
     println!("{}terms {terms}", if proposal.has_expired(log_time) { "expired " } else { "" });
-    for leg in &proposal.terms.legs {
+    for leg in without_hold_marker_leg(&proposal.terms.legs) {
         println!("    {}", naming.format_leg(leg));
     }
     references.iter().for_each(|(party, reference)| println!("    {}", naming.format_reference(party, reference)));

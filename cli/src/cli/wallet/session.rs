@@ -13,6 +13,7 @@ use client::{
     Account, AccountFault, AddressBook, Client, Consistency, DecimalAmount, NameFault, Outcome, Proposal, Signer,
     Total, with_decimals,
 };
+use ledger::books::hold::without_hold_marker_leg;
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Command, Contract, EventKind, Leg, LogTime, Party, Quantity, Rejection, Terms, TermsId};
 use seams::saturating;
@@ -140,7 +141,8 @@ impl WalletSession {
                     self.require_unused_reference(&reference_option, &Content::of_acceptance(terms)).await?;
                 }
                 let proposal = proposal?;
-                let outcome = self.write(Write::Request(Request::Settle(proposal.clone())), &reference_option).await?;
+                let write = Write::accept(proposal.clone(), &self.keys.party(), self.client.now());
+                let outcome = self.write(write, &reference_option).await?;
                 let code = self.print_outcome(&outcome, None)?;
                 self.print_legs("settled", &outcome, &proposal.terms).await;
                 Ok(code)
@@ -337,7 +339,10 @@ impl WalletSession {
                 NameFormatter::for_assets(&self.client, &self.address_book, terms.legs.iter().map(|leg| leg.asset))
                     .await
         {
-            let legs: String = terms.legs.iter().map(|leg| format!("\n    {}", naming.format_leg(leg))).collect();
+            let legs: String = without_hold_marker_leg(&terms.legs)
+                .iter()
+                .map(|leg| format!("\n    {}", naming.format_leg(leg)))
+                .collect();
             eprintln!("{verb} at log position {}:{legs}", record.sequence);
         }
     }

@@ -114,9 +114,11 @@ impl WalletSession {
             return Ok(Some(event.transaction));
         }
         let assets = event.legs.iter().map(|leg| leg.asset);
-        let details = NameFormatter::for_assets(&self.client, &self.address_book, assets).await?.format_event(&event);
-        let usage =
-            if original.is_redemption == Some(true) { "a redemption, which starts with" } else { "another write, in" };
+        let names = NameFormatter::for_assets(&self.client, &self.address_book, assets).await?;
+        let (usage, details) = match original.is_redemption {
+            Some(true) => ("a redemption, which starts with", names.format_redemption(&event)),
+            Some(false) | None => ("another write, in", names.format_event(&event)),
+        };
         Err(conflict_error(&format!(
             "the reference is already used for {usage} transaction {}: {details}",
             event.transaction

@@ -31,6 +31,12 @@ fn a_generated_typescript_client_swaps() {
 }
 
 #[test]
+#[ignore = "long; needs go"]
+fn the_go_example_pays_and_follows_changes() {
+    run_external_test("go");
+}
+
+#[test]
 #[ignore = "long; needs curl, jq, openssl, xxd, python3-venv"]
 fn the_example_in_the_encoding_reference_pays_without_a_desk() {
     run_external_test("encoding");

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::clients::{eventually, key};
 use super::runner::{RunbookRunner, stderr_text};
@@ -40,6 +40,7 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     runner.exec_ok('a', "trust init --trust stale.toml").await;
     runner.exec_ok('a', "trust init --trust trust.toml").await;
     let first = runner.commit_expiring_transaction('a').await;
+    let early_changes = runner.exec_ok('a', "changes").await;
 
     // The node must not prune a batch before the backup process has archived it.
     let held_status = runner.commit_until('a', |status| status["earliest_batch"].as_u64() > Some(first)).await;
@@ -86,6 +87,7 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     runner.exec_ok('a', "wallet issue USD 5 --reference UNDONE").await;
     let last = runner.commit_expiring_transaction('a').await;
     runner.wait_for_batch('a', "/archived_batch", last).await;
+    let changes = read_changes_across_pruning(&runner, &early_changes).await;
     drop((backups, prover));
     runner.run_ok("seriatim admin prune-unarchived allow --endpoint a:7400").await;
     assert!(runner.status('a').await["archived_batch"].is_null());
@@ -95,8 +97,48 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     runner.run_ok("seriatim verify receipt receipt.json --trust trust.toml").await;
 
     verify_without_nodes(&mut runner, first, last).await;
-    restore_and_audit(&mut runner, restored_batch, last).await;
+    restore_and_audit(&mut runner, restored_batch, last, &changes).await;
     runner.assert_all_ran();
+}
+
+/// Checks that the change feed refuses to skip pruned batches, and reads them from the archive. Returns all changes.
+async fn read_changes_across_pruning(runner: &RunbookRunner, early_lines: &str) -> Vec<Value> {
+    let refusal = runner.try_exec('a', "changes").await;
+    let message = stderr_text(&refusal);
+    assert!(!refusal.status.success() && refusal.stdout.is_empty() && message.contains("--archive"), "{message}");
+    let read = async |options: &str| {
+        parse_changes(
+            &runner.exec_ok('a', &format!("changes --archive backups/venue --key-file backup.key{options}")).await,
+        )
+    };
+    let (all, early) = (read("").await, parse_changes(early_lines));
+    assert!(early.len() >= 4 && all.starts_with(&early), "{early:#?}\n{all:#?}");
+    assert_eq!(read(" --offline").await, all);
+    assert_eq!(read(&format!(" --after {}", all[1]["cursor"].as_str().unwrap())).await, all[2..]);
+    all
+}
+
+/// Checks that the change feed continues after a restore only from a cursor whose history the ledger has kept.
+async fn read_changes_across_restore(runner: &RunbookRunner, changes: &[Value]) {
+    let undone = changes.iter().position(|change| change["reference"] == "UNDONE").unwrap();
+    let archive = " --archive backups/venue-2 --key-file backup.key";
+    for (index, options, is_accepted) in [(undone, "", false), (undone, archive, false), (undone - 1, archive, true)] {
+        let line = format!("changes --after {}{options}", changes[index]["cursor"].as_str().unwrap());
+        let output = runner.try_exec('d', &line).await;
+        assert!(stderr_text(&output).contains("restored"), "{line}: {}", stderr_text(&output));
+        let printed = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(
+            (output.status.success(), !parse_changes(&printed).is_empty()),
+            (is_accepted, is_accepted),
+            "{line}"
+        );
+        assert!(!printed.contains("UNDONE"), "{printed}");
+    }
+}
+
+fn parse_changes(lines: &str) -> Vec<Value> {
+    let lines = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    lines.filter(|line| line["party"].is_string()).collect()
 }
 
 /// Audits an archive that ends at batch `last`, and exports the proof of `batch`.
@@ -124,7 +166,7 @@ async fn verify_without_nodes(runner: &mut RunbookRunner, batch: u64, last: u64)
 }
 
 /// Restores the ledger up to `restored_batch`, although the archive continues up to `last`, and audits the result.
-async fn restore_and_audit(runner: &mut RunbookRunner, restored_batch: u64, last: u64) {
+async fn restore_and_audit(runner: &mut RunbookRunner, restored_batch: u64, last: u64, changes: &[Value]) {
     let (address, data) = (runner.grpc_address('d'), runner.hosts[&'d'].data_dir.display());
     let target = format!("--until {restored_batch} --cluster venue --id 4 --advertise {address} --data-dir {data}");
     runner.exec_ok('d', &format!("restore backups/venue --key-file backup.key {target}")).await;
@@ -151,7 +193,7 @@ async fn restore_and_audit(runner: &mut RunbookRunner, restored_batch: u64, last
     let run = "seriatim backups run /backups/venue-2 --key-file backup.key --keep 30days --keep-log forever --continue-from /backups/venue --endpoint d:7400";
     let _backups = runner.start('v', run).await;
     let list = || runner.exec_json('d', "backups list backups/venue-2 --key-file backup.key");
-    let is_continued = |log: &serde_json::Value| log["missing"] == json!([]) && log["restores"] != json!([]);
+    let is_continued = |log: &Value| log["missing"] == json!([]) && log["restores"] != json!([]);
     eventually(|| async { is_continued(&list().await["log"]).then_some(()) }).await;
     fs::remove_dir_all(runner.path("backups/venue")).unwrap();
     let archive = format!(
@@ -163,6 +205,7 @@ async fn restore_and_audit(runner: &mut RunbookRunner, restored_batch: u64, last
     let newest = runner.commit_expiring_transaction('d').await;
     runner.wait_for_batch('d', "/proofs/attested_batch", newest).await;
 
+    read_changes_across_restore(runner, changes).await;
     runner.exec_ok('d', "trust init --trust new.toml").await;
     let audit =
         runner.exec_json('d', "verify ledger --trust new.toml --archive backups/venue-2 --key-file backup.key").await;

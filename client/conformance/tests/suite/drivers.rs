@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::OnceLock;
 
 use anyhow::{Context, Result, ensure};
 use conformance::DriverProcess;
@@ -16,6 +17,8 @@ pub(crate) enum Language {
     Rust,
     Python,
     PythonAsyncio,
+    /// TypeScript, through a desk.
+    Desk,
 }
 
 impl Language {
@@ -31,9 +34,27 @@ impl Language {
                 python.args((self == Self::PythonAsyncio).then_some("--asyncio")).env("PYTHONPATH", package);
                 python
             }
+            Self::Desk => {
+                let program = rust_driver.with_file_name("seriatim");
+                let mut node = Command::new("node");
+                node.arg(build_desk_driver(&program)?).arg(program);
+                node
+            }
         };
         DriverProcess::spawn(command).with_context(|| format!("cannot start the {self:?} driver"))
     }
+}
+
+/// Generates a client from the desk's OpenAPI document, and checks the driver against it. Returns the driver's path.
+fn build_desk_driver(program: &Path) -> Result<String> {
+    static DRIVER: OnceLock<Result<String, String>> = OnceLock::new();
+    let build = || {
+        let mut run = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../desk/tests/outside/run"));
+        let output = run.arg("driver").env("SERIATIM_PROGRAM", program).output().map_err(|fault| fault.to_string())?;
+        let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    };
+    DRIVER.get_or_init(build).clone().map_err(anyhow::Error::msg)
 }
 
 /// A pool of idle SDK driver processes. They are reused because starting a Python interpreter takes longer than most

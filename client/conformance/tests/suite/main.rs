@@ -4,6 +4,7 @@
 mod scenario;
 mod observation;
 mod drivers;
+mod desk_exceptions;
 mod venue;
 mod runner;
 mod vectors;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use futures::{StreamExt, stream};
 
-use drivers::Language::{self, Python, PythonAsyncio, Rust};
+use drivers::Language::{self, Desk, Python, PythonAsyncio, Rust};
 
 /// The number of scenarios that run concurrently. Many scenarios spend their time waiting for a timeout.
 const CONCURRENT_SCENARIOS: usize = 4;
@@ -23,6 +24,9 @@ const CONCURRENT_SCENARIOS: usize = 4;
 async fn run_scenarios(pairs: &[[Language; 2]]) -> Result<()> {
     let filter = std::env::var("SCENARIO").unwrap_or_default();
     let mut scenarios = scenario::load()?;
+    if pairs.as_flattened().contains(&Desk) {
+        desk_exceptions::apply(&mut scenarios)?;
+    }
     scenarios.retain(|scenario| scenario.name.contains(&filter));
     ensure!(!scenarios.is_empty(), "no scenario has {filter:?} in its name");
     let pool = Arc::default();
@@ -65,6 +69,17 @@ async fn asyncio_python_sdk_passes_the_scenarios() -> Result<()> {
 async fn python_sdk_passes_the_scenarios_in_every_mixed_pair() -> Result<()> {
     let pairs = [[Rust, Python], [Rust, PythonAsyncio], [Python, PythonAsyncio]];
     run_scenarios(pairs.map(|[a, b]| [[a, b], [b, a]]).as_flattened()).await
+}
+
+#[tokio::test]
+#[ignore = "long; needs node, npm, npx"]
+async fn a_generated_typescript_client_passes_the_scenarios_through_a_desk() -> Result<()> {
+    run_scenarios(&[[Desk, Desk], [Rust, Desk]]).await
+}
+
+#[test]
+fn every_exception_for_the_desk_names_a_scenario_or_step() -> Result<()> {
+    desk_exceptions::apply(&mut scenario::load()?)
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use crate::drivers::{DriverPool, Language};
 use crate::observation::{ScenarioNotation, select};
 use crate::scenario::{Scenario, Step};
-use crate::venue::{LEDGER_NAME, LedgerFixture, key, parse_asset};
+use crate::venue::{LEDGER_NAME, LedgerFixture, PARTIES, key, parse_asset};
 
 /// The time limit of a scenario step. It exceeds the SDK's default timeout, so that only a call that hangs reaches it.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -111,6 +111,10 @@ impl ScenarioRun {
     async fn call(&mut self, caller: &str, operation: &str, arguments: &[&str]) -> Result<(usize, PendingCall)> {
         let (party, index) = parse_caller(caller);
         let request = self.build_request(party, operation, arguments)?;
+        if operation == "verify_proof" && self.languages[index] == Language::Desk {
+            // The point of a proof is that its reader does not have to ask the desk.
+            return Ok((index, tokio::spawn(async { Ok(conformance::Driver::default().call(request).await) })));
+        }
         let mut session = match self.sessions[index].take() {
             Some(session) => session,
             None => {
@@ -129,9 +133,12 @@ impl ScenarioRun {
 
     fn build_request(&self, party: &str, operation: &str, arguments: &[&str]) -> Result<Value> {
         let mut request = match operation {
-            "connect" => json!({ "endpoints": [self.fixture.address.to_string()], "ledger": LEDGER_NAME }),
+            "connect" => {
+                let seeds: Value = PARTIES.into_iter().map(key_seed_hex).collect::<Result<_>>()?;
+                json!({ "endpoints": [self.fixture.address.to_string()], "ledger": LEDGER_NAME, "seeds": seeds })
+            }
             "account" => json!({ "seed": key_seed_hex(party)?, "party": key(party)?.party().to_string() }),
-            "events" => json!({ "after": null, "limit": 1, "wait_ms": EVENTS_WAIT_MS }),
+            "events" | "follow" => json!({ "after": null, "limit": 1, "wait_ms": EVENTS_WAIT_MS }),
             "verify_proof" => json!({ "trusted": self.fixture.ledger.trusted().to_string() }),
             _ => json!({}),
         };
@@ -217,6 +224,16 @@ fn request_field(name: &str, text: &str) -> Result<(String, Value)> {
             };
             text.split_terminator(',').map(payment).collect::<Result<_>>()?
         }
+        "legs" => {
+            let leg = |text: &str| {
+                let (account, payment) = text.trim().split_once('>').context("expected PAYER>RECEIVER AMOUNT")?;
+                let mut leg = request_field("payments", payment)?.1[0].take();
+                leg["account"] = account.into();
+                Ok(leg)
+            };
+            text.split_terminator(',').map(leg).collect::<Result<_>>()?
+        }
+        "parties" => text.split(',').map(|name| Ok(request_field("party", name)?.1)).collect::<Result<_>>()?,
         "payer" | "to" | "party" | "old" => key(text)?.party().to_string().into(),
         "asset" => parse_asset(text)?.to_string().into(),
         "amount" | "deliver" | "receive" => {

@@ -74,6 +74,22 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     alice.redeem("R-1", usd.amount("10")?).await?;
 
+    use seriatim_client::settle::Legs;
+
+    let house = ledger.account(Key::generate(&OsEntropy)).await?;
+    for reference in ["H-2", "H-3"] {
+        alice.hold(reference, bob.party(), usd.amount("40")?, std::time::Duration::from_secs(3_600)).await?;
+    }
+    bob.capture_part("H-2", alice.party(), None, usd.amount("25")?).await?;
+
+    // Bob captures 30 and pays a fee from them
+    let legs = Legs::new().capture(alice.party(), None, usd.amount("30")?).pay(&bob, house.party(), usd.amount("1")?);
+    bob.transfer("H-3", &legs).await?;
+
+    // Bob and the house refund that sale together
+    let refund = Legs::new().pay(&bob, alice.party(), usd.amount("29")?).pay(&house, alice.party(), usd.amount("1")?);
+    bob.transfer("H-3-refund", &refund).await?;
+
     let (from, to) = (ledger.earliest_cursor().await?, ledger.cursor().await?);
     let opening = alice.balances_at(&from).await?;
     let mut statement = alice.events(Some(from)).until(to);

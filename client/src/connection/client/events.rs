@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use ledger::books::EventSource;
+use ledger::books::{BalanceChangeEvent, EventSource};
 use ledger::description::SignedDescription;
 use ledger::{AssetDescription, AssetType, Head, Party, SettlementEvent, SettlementReference};
 use proto::convert::{self, AssetStatus, BatchChanges, BatchEvents, Consistency, ConversionFault};
@@ -16,6 +16,7 @@ use seams::compiled_once;
 use super::read_credentials::CredentialSelection;
 use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
+use crate::write::REDEMPTION_NONCE;
 
 type MessageStream<T> = BoxStream<'static, Result<T, Problem>>;
 type OpenStreamFuture<T> = BoxFuture<'static, Result<MessageStream<T>, Problem>>;
@@ -59,7 +60,8 @@ impl Client {
     }
 
     /// Streams events like [`Self::events_with_unattributed`], and also includes payments and issuances that have no
-    /// reference. Nodes of release 0.4.0 omit these additional events.
+    /// reference. Nodes of release 0.4.0 omit these additional events. A redemption with a reference has the nonce
+    /// [`REDEMPTION_NONCE`].
     #[doc(hidden)]
     #[compiled_once]
     pub async fn watch_declared_and_inferred_events(
@@ -72,7 +74,11 @@ impl Client {
                 matches!(it.source, EventSource::DeclaredByTransaction | EventSource::InferredFromBalances)
                     || !it.event.references.is_empty()
             });
-            BatchEvents { head, events: events.into_iter().map(|it| it.event).collect() }
+            let mark = |it: BalanceChangeEvent| match it.source == EventSource::Redemption {
+                true => SettlementEvent { nonce: REDEMPTION_NONCE, ..it.event },
+                false => it.event,
+            };
+            BatchEvents { head, events: events.into_iter().map(mark).collect() }
         };
         match self.watch_events(WATCH_CHANGES, from_batch, parties, true).await {
             Err(problem) if problem.kind == ProblemKind::Unsupported => {
@@ -82,7 +88,7 @@ impl Client {
         }
     }
 
-    /// Streams an event for every change of these parties' holdings.
+    /// Streams an event for every change of these parties' holdings, or of all readable parties if the list is empty.
     #[compiled_once]
     pub(crate) async fn watch_holding_changes(
         &self,
@@ -124,6 +130,9 @@ impl Client {
     ) -> Result<MessageStream<W>, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let credentials = self.encoded_credentials(CredentialSelection::Listed(parties)).await?;
+            if parties.is_empty() {
+                self.require_selected_parties_readable()?;
+            }
             let parties = parties.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect();
             watch(&*node, wire::WatchEventsRequest { from_batch, parties, with_unattributed, passes: credentials })
                 .await

@@ -217,6 +217,23 @@ impl Client {
         Self { read_credential_parties: Some(parties.into_iter().collect()), ..self.clone() }
     }
 
+    /// Returns the parties for which the client has a signer or a read credential, valid or not.
+    pub(crate) fn parties_with_credentials(&self) -> Vec<Party> {
+        self.inner.credentials.lock().keys().copied().collect()
+    }
+
+    /// Fails if the ledger is private, and a party that [`Self::reading_as`] has selected cannot be read. A stream of
+    /// all parties would omit that party without notice.
+    pub(super) fn require_selected_parties_readable(&self) -> Result<(), Problem> {
+        let mut selected = self.read_credential_parties.iter().flat_map(|parties| parties.iter());
+        selected.find(|party| !self.can_read_for(party)).map_or(Ok(()), |party| {
+            Err(CredentialRefusal::Missing.into_problem(format!(
+                "the read credential for {} has expired or was revoked: add a new one, and resume from the last cursor",
+                party.address()
+            )))
+        })
+    }
+
     /// Returns whether the ledger is private. Queries a node unless the ledger is already known to be private.
     ///
     /// # Errors

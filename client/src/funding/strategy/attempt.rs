@@ -25,11 +25,11 @@ use crate::write::{rebuild_if_outdated, resolve_while};
 
 /// The maximum number of attempts to resolve an unknown outcome, each lasting until the client's deadline. Together
 /// they outlast a transaction's validity, after which the outcome is definite.
-const RESOLVE_ATTEMPTS_MAX: u32 = 12;
+pub(super) const RESOLVE_ATTEMPTS_MAX: u32 = 12;
 /// The maximum number of expired allocations that one transaction refunds.
 const EXPIRED_ALLOCATIONS_PER_REFUND_MAX: usize = 200;
 /// The pause before an unknown outcome is resolved again.
-const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 
 /// Builds, signs and submits a strategy's transactions.
 #[derive(Debug, Clone)]

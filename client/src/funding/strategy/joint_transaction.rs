@@ -1,18 +1,23 @@
-//! Builds, signs and submits a transaction that several parties fund, for a batch of swaps or for netted trades.
+//! Builds, signs and submits a transaction that several parties fund, for swaps, netted trades or a transfer.
 
 use std::sync::Arc;
 
-use ledger::{Body, Party, Rejection};
+use ledger::{Body, LogTime, Party, Rejection, Terms};
+use tokio::time::Instant;
 
 use super::joint::JointFault;
 use super::outbox::PendingResultDelivery;
 use super::request::{Settled, Unsettled};
-use super::reservation::FundsReservation;
+use super::reservation::{FundsReservation, RequiredFunds};
 use super::swapper::{Swapper, outcome_to_result};
 use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::outcome::{Unresolved, spent_input};
 use crate::transaction::prepared::SignedTransaction;
-use crate::write::rebuild_if_outdated;
+use crate::write::{NetDebts, rebuild_if_outdated};
+
+/// The factor by which the input limit is reduced for a net settlement, to leave room for its legs within the
+/// transaction size limit.
+const INPUT_LIMIT_DIVISOR: usize = 2;
 
 /// A transaction with the funds that each party has reserved for it.
 pub(super) struct JointTransaction<'a> {
@@ -23,6 +28,18 @@ pub(super) struct JointTransaction<'a> {
     pub(super) add_trades: &'a (dyn Fn(&mut TransactionBuilder) + Sync),
     /// Checks the transaction for a party, before that party signs.
     pub(super) check: &'a (dyn Fn(&Body, &Party) -> Result<(), Unsettled> + Sync),
+    /// The time from which the transaction must not commit.
+    pub(super) not_after: Option<LogTime>,
+}
+
+/// The strategies that fund a settlement in which each party pays only its net amounts.
+pub(super) struct NetFunding {
+    /// The strategies' handles, sorted by party id.
+    pub(super) swappers: Vec<Swapper>,
+    /// The funds that each strategy must reserve.
+    needs: Vec<RequiredFunds>,
+    /// The handle of the strategy that stores the transaction in its outbox and submits it.
+    pub(super) submitter: Swapper,
 }
 
 pub(super) enum SendResult {
@@ -70,9 +87,26 @@ impl JointTransaction<'_> {
             .map_err(|reason| JointFault { party, reason })
     }
 
+    /// Sends the transaction like [`Self::send`]. If a policy change invalidates its signatures, waits until it has
+    /// been signed again or has expired.
+    pub(super) async fn send_until_final(
+        self,
+        reservations: Vec<FundsReservation>,
+    ) -> Result<(Settled, Option<PendingResultDelivery>), JointFault> {
+        let sender = &self.submitter.sender;
+        match self.send(reservations, 1).await? {
+            SendResult::Committed(settled, delivery) => Ok((settled, delivery)),
+            SendResult::InvalidatedByPolicyChange(token) => {
+                let (outcome, delivery) = sender.await_counterparty_submission(&token, 1).await;
+                Ok((outcome_to_result(outcome).map_err(unattributed)?, delivery))
+            }
+        }
+    }
+
     async fn build_and_sign(&self, reservations: &[FundsReservation]) -> Result<(SignedTransaction, Body), JointFault> {
         let mut transaction =
             self.submitter.sender.client.begin().await.map_err(Unsettled::Refused).map_err(unattributed)?;
+        transaction.renew(transaction.context().with_expiry_limit(self.not_after));
         (self.add_trades)(&mut transaction);
         for (reservation, swapper) in reservations.iter().zip(self.swappers) {
             reservation.add_to(&mut transaction);
@@ -86,6 +120,41 @@ impl JointTransaction<'_> {
             prepared = swapper.sender.sign(prepared).await.map_err(party_fault)?;
         }
         prepared.into_signed().map_err(unattributed)
+    }
+}
+
+impl NetFunding {
+    /// Assigns each debt to the debtor's strategy for that asset. A debt without a strategy stays unfunded, so that
+    /// building the transaction fails. Returns `None` if there are no strategies.
+    pub(super) fn new(mut swappers: Vec<Swapper>, mut debts: NetDebts) -> Option<Self> {
+        swappers.sort_by_key(Swapper::party);
+        let submitter = swappers.iter().find(|swapper| swapper.sender.outbox.is_some()).or(swappers.first())?.clone();
+        let take_debts = |swapper: &Swapper| {
+            let own_debts = debts.extract_if(.., |(party, asset), _| {
+                *party == swapper.party() && swapper.sender.owner.assets.contains(asset)
+            });
+            own_debts.map(|((_, asset), debt)| (asset, debt)).collect()
+        };
+        Some(Self { needs: swappers.iter().map(take_debts).collect(), swappers, submitter })
+    }
+
+    /// Reserves funds from every strategy, in ascending order of party. A strategy that pays nothing gets an empty
+    /// reservation, through which it learns of the positions that its party receives.
+    pub(super) async fn reserve(&self, terms: &Terms) -> Result<Vec<FundsReservation>, JointFault> {
+        let shares = self.needs.iter().filter(|needs| !needs.is_empty()).count() * INPUT_LIMIT_DIVISOR;
+        let (mut reservations, arrived_at) = (Vec::<FundsReservation>::new(), Instant::now());
+        for (swapper, needs) in self.swappers.iter().zip(&self.needs) {
+            match swapper.reserve_funds(terms, vec![needs.clone()], shares, arrived_at).await {
+                Ok(reservation) => reservations.push(reservation),
+                Err(reason) => {
+                    for reservation in reservations {
+                        reservation.release().await;
+                    }
+                    return Err(JointFault { party: Some(swapper.party()), reason });
+                }
+            }
+        }
+        Ok(reservations)
     }
 }
 

@@ -283,7 +283,7 @@ impl Swapper {
     }
 
     /// Reserves the funds for a payment that the caller submits itself.
-    pub(crate) async fn reserve_for_payment(&self, payment: Leg) -> Result<FundsReservation, Unsettled> {
+    pub(super) async fn reserve_for_payment(&self, payment: Leg) -> Result<FundsReservation, Unsettled> {
         let terms = Terms { legs: vec![payment], nonce: 0 };
         self.reserve_funds(&terms, vec![self.required_funds(&terms)?], 1, Instant::now()).await
     }

@@ -149,6 +149,19 @@ impl VerifiedFile {
         self.settlements.iter().filter(|it| self.subject.is_none_or(|subject| it.id == subject)).collect()
     }
 
+    /// If `settlement` is a hold that was captured in part or with further legs, returns the captured amount and those
+    /// legs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn net_legs_of_capture(&self, settlement: &ProvedSettlement) -> Option<Vec<ledger::Leg>> {
+        let events =
+            &self.transactions.iter().find(|it| it.receipt.record.transaction == settlement.transaction)?.events;
+        let is_capture = settlement.terms.is_some() && events.first()?.terms == settlement.terms;
+        let is_onward_proved =
+            self.settlements.iter().filter(|it| it.transaction == settlement.transaction).count() == 2;
+        ledger::books::hold::net_legs_of_events(events).filter(|_| is_capture && is_onward_proved)
+    }
+
     /// Returns the proved state of the settlements that [`Self::about`] selects. This does not check parties or
     /// amounts: use [`Self::expect`] for that.
     #[must_use]

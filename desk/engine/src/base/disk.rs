@@ -52,6 +52,11 @@ pub trait DeskDisk: Send + Sync + Debug + 'static {
     /// Replaces a text file, or creates one that only its owner can read, atomically and durably.
     fn write_text(&self, path: &Path, text: &str) -> io::Result<()>;
 
+    /// Appends to an existing text file durably. A crash may leave a part of `text`.
+    fn append_text(&self, path: &Path, text: &str) -> io::Result<()> {
+        self.write_text(path, &(self.read_text(path)? + text))
+    }
+
     /// Reads the address book file at `path`, if it exists, and returns `base` extended with the file's entries.
     fn read_address_book(&self, path: &Path, base: AddressBook) -> io::Result<AddressBook>;
 

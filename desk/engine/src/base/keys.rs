@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use client::party_file::{KeySource, PartyFile};
-use client::{KeySigner, Signer};
+use client::{Key, KeySigner, Signer};
 use ledger::policy::PublicKey;
 
 use crate::base::error::DeskFault;
@@ -16,6 +16,15 @@ pub type PartyFiles = BTreeMap<String, Result<PartyFile, DeskFault>>;
 
 /// Maps each party's name to the signer of its founding key, or to the error from loading that key.
 pub type LoadedSigners = BTreeMap<String, Result<Arc<dyn Signer>, DeskFault>>;
+
+/// The state of a key store after [`KeyService::store_key`].
+#[derive(Debug, Clone, Copy)]
+pub struct StoredKey {
+    /// The value of [`KeyService::modified_at`] until the next change, if it is known.
+    pub version: Option<SystemTime>,
+    /// Whether the new key is the only change since the scanned version.
+    pub is_only_change: bool,
+}
 
 /// A store of signing keys, whose methods may block. To support an HSM or key service, implement this trait for the
 /// store and [`Signer`] for each key.
@@ -56,4 +65,19 @@ pub trait KeyService: Send + Sync + Debug + 'static {
     /// Returns [`DeskFault::InUse`] if another process has created a key with this name since startup, or another error
     /// if the key cannot be stored.
     fn create_key(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault>;
+
+    /// Generates a key without storing it, if the store supports [`Self::store_key`]. The desk then prepares keys ahead
+    /// of sign-ups.
+    fn generate_key(&self) -> Option<Key> {
+        None
+    }
+
+    /// Stores a key from [`Self::generate_key`] durably under `name`. If [`Self::modified_at`] still returns
+    /// `scanned_version`, the caller has checked that the name is unused.
+    ///
+    /// # Errors
+    /// Fails like [`Self::create_key`].
+    fn store_key(&self, _name: &str, _key: &Key, _scanned_version: Option<SystemTime>) -> Result<StoredKey, DeskFault> {
+        Err(DeskFault::InvalidSettings("the key store cannot store a key that it has not created".to_owned()))
+    }
 }

@@ -17,9 +17,9 @@ use crate::history::references::ReferenceResolver;
 use crate::history::view::SettlementPresenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::{AdditionalReferences, Instruction, InstructionAction};
-use crate::model::record::SettlementRecord;
 use crate::model::reference_forms::parse_reference_forms;
-use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, ResolvedOperation, Resolver};
+use crate::settle::capture::ProposalLocator;
+use crate::settle::resolver::{DeskOperation, LedgerAction, ResolvedOperation, Resolver};
 use crate::settle::swap::swap_signers;
 
 /// How long a trade waits for the counterparty's file by default. Firms send their files once a day.
@@ -102,6 +102,10 @@ impl LinePlan {
             LineAction::Execute(instruction) => match instruction.action {
                 InstructionAction::Issue => LineExecutionStage::Issue,
                 InstructionAction::Pay
+                | InstructionAction::Hold
+                | InstructionAction::Capture
+                | InstructionAction::Transfer
+                | InstructionAction::Redeem
                 | InstructionAction::Swap
                 | InstructionAction::Propose
                 | InstructionAction::Accept => LineExecutionStage::Transfer,
@@ -109,13 +113,6 @@ impl LinePlan {
             },
         }
     }
-}
-
-pub(super) fn reference_taken_error(reference: &SettlementReference, record: &SettlementRecord) -> EngineError {
-    let (reference, transaction) = (reference.as_str(), record.transaction);
-    EngineError::ReferenceTaken(format!(
-        "{reference:?} is already used for another instruction: see transaction {transaction}"
-    ))
 }
 
 /// Resolves an asset name from a file. Falls back to a case-insensitive match if exactly one symbol in the address book
@@ -220,6 +217,8 @@ impl LinePlanner {
             expires_in: written.expires_in,
             counterparty_reference: written.counterparty_reference,
             terms: written.terms_id,
+            legs: None,
+            not_after: None,
             legacy_references: earlier_references.to_vec(),
             additional_references: AdditionalReferences::default(),
         };
@@ -305,6 +304,8 @@ impl LinePlanner {
                 expires_in: Some(written.expires_in.clone().unwrap_or_else(|| DEFAULT_TRADE_EXPIRY.to_owned())),
                 counterparty_reference: None,
                 terms: None,
+                legs: None,
+                not_after: None,
                 legacy_references: Vec::new(),
                 additional_references: AdditionalReferences::default(),
             };

@@ -153,7 +153,7 @@ impl AssetCache {
 
     /// Looks up the decimals of all assets in these settlements, as [`Self::decimals`] does.
     pub async fn decimals_for_settlements(&self, records: &[SettlementRecord]) -> Result<AssetDecimals, Problem> {
-        let assets = records.iter().flat_map(|record| &record.legs).map(|leg| leg.asset).collect();
+        let assets = records.iter().flat_map(SettlementRecord::visible_legs).map(|leg| leg.asset).collect();
         self.decimals(assets).await
     }
 

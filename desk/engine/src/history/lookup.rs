@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use client::write::{REDEMPTION_NONCE, is_redemption};
 use client::{Client, Consistency, ForgottenReferences, ReferenceStatus, TermsStatus, visible_text};
 use futures::{StreamExt, TryStreamExt, stream};
-use ledger::{EventKind, Party, SettlementReference};
+use ledger::books::hold::net_legs;
+use ledger::{EventKind, Leg, Party, SettlementReference};
 use proto::{Problem, ProblemKind};
 
 use crate::history::follower::LedgerFollower;
@@ -230,6 +232,29 @@ impl SettlementLookup {
         }
     }
 
+    /// If `record` is a captured hold, finds the onward transfer in its transaction.
+    pub(crate) async fn find_onward_transfer(
+        &self,
+        record: &SettlementRecord,
+    ) -> Result<Option<SettlementRecord>, Problem> {
+        let Some((Leg { receiver, .. }, reference)) = record.capture() else { return Ok(None) };
+        let found = Box::pin(self.find_for_own_party(receiver, receiver, &reference)).await?;
+        Ok(found.filter(|onward| onward.transaction == record.transaction))
+    }
+
+    /// If `record` is a hold that was captured in part or with further legs, returns the captured amount and those legs.
+    ///
+    /// # Errors
+    /// Fails if a node or the journal fails.
+    pub async fn net_legs_of_capture(
+        &self,
+        visibility: &Visibility,
+        record: &SettlementRecord,
+    ) -> Result<Option<Vec<Leg>>, Problem> {
+        let onward = self.find_onward_transfer(record).await?.filter(|onward| visibility.can_see(onward));
+        Ok(onward.map(|onward| net_legs(&record.legs[0], &onward.legs)))
+    }
+
     /// Waits for the journal to catch up with the ledger, and then finds the settlement with a party's reference.
     pub(crate) async fn catch_up_and_find(
         &self,
@@ -366,7 +391,12 @@ impl SettlementLookup {
     async fn build_record_from_status(&self, status: &ReferenceStatus) -> Result<Option<SettlementRecord>, Problem> {
         let found =
             status.found.as_ref().and_then(|(event, head)| SettlementRecord::apply_event(None, event, head.into()));
-        let Some(record) = found else { return Ok(None) };
+        let Some(mut record) = found else { return Ok(None) };
+        let is_self_payment =
+            record.event_kind == EventKind::Paid && record.legs.iter().all(|it| it.payer == it.receiver);
+        if is_self_payment && is_redemption(&self.client, record.transaction).await? == Some(true) {
+            record.nonce = REDEMPTION_NONCE;
+        }
         if let Some(ended) = apply_proposal_end_event(&record, status) {
             return Ok(Some(ended));
         }

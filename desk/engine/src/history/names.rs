@@ -11,15 +11,16 @@ mod party_keys;
 mod read_credentials;
 mod review;
 mod rotation;
+mod sign_up;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard, Weak};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use client::party_file::PartyFile;
-use client::{AddressBook, Client, NameFault, PolicyStatus, Signer, quoted_text};
+use client::{AddressBook, Client, NameFault, PolicyStatus, Signer};
 use ledger::{AssetType, Party};
 use proto::Problem;
 use seams::sync::Mutex;
@@ -31,8 +32,9 @@ use crate::base::keys::KeyService;
 use crate::base::shared_read::CoalescedRead;
 use bindings::{NameBinding, NameBindings};
 use party_keys::PartyKeys;
-use review::{NameSources, REBINDING_ADVICE, ReconciledNames};
+use review::{NameSources, ReconciledNames};
 pub use review::{NameWarning, WarningSubject};
+pub use sign_up::PRIVATE_LEDGER_PARTIES_MAX;
 
 /// How often the address book's file is read again.
 const ADDRESS_BOOK_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,8 +57,8 @@ pub struct NameRegistry {
     keys_by_party: watch::Sender<KeysByParty>,
     /// The desk's own parties whose keys are missing.
     parties_missing_keys: watch::Sender<BTreeSet<Party>>,
-    /// The parties whose events the journal records: the desk's own, and the externally signing parties in
-    /// `followed_parties_file`.
+    /// The parties whose events the journal records: the desk's own, those of the spare keys, and the externally
+    /// signing parties in `followed_parties_file`.
     followed_parties: watch::Sender<BTreeSet<Party>>,
     followed_parties_file: PathBuf,
     credentials_file: PathBuf,
@@ -64,6 +66,9 @@ pub struct NameRegistry {
     policy_query: CoalescedRead<Result<Arc<[PolicyStatus]>, Problem>>,
     key_change_count: watch::Sender<u64>,
     key_scans: discovery::KeyScans,
+    spare_keys: sign_up::SpareKeys,
+    /// The followed parties that exceed the limit of a private ledger, and for which the desk therefore cannot act.
+    excess_parties: Mutex<BTreeSet<Party>>,
     /// The party file errors that were last logged, so that they are not logged again. The lock is held while the party
     /// files are reloaded.
     logged_party_file_errors: Mutex<Vec<String>>,
@@ -78,6 +83,8 @@ struct NameRegistryState {
     external_parties: BTreeSet<Party>,
     bindings: NameBindings,
     are_bindings_saved: bool,
+    /// The modification time of the address book's file when it was last loaded.
+    address_book_version: Option<SystemTime>,
     /// Warnings about party names and asset symbols that were reassigned since startup. Only the latest warning for
     /// each is retained.
     rebinding_warnings: Vec<NameWarning>,
@@ -106,11 +113,13 @@ impl NameRegistry {
         let mut founding_keys: BTreeMap<_, _> = own_parties.values().map(|party| (*party, None)).collect();
         founding_keys.extend(signers.into_values().map(|signer| (signer.party(), Some(signer))));
         let followed: BTreeSet<Party> = own_parties.values().chain(&external_parties).copied().collect();
+        let spare_keys = sign_up::SpareKeys::open(&**disk, directory)?;
         let (bindings, are_bindings_saved) = match disk.read_text(&bindings_file) {
-            Ok(text) => (text.parse().map_err(|reason| DeskFault::file(&bindings_file, reason))?, true),
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                (initial_bindings(&own_parties, &followed, &previous_parties()?), false)
-            }
+            Ok(text) => (text.parse().map_err(|reason| DeskFault::file(&bindings_file, reason))?, text.ends_with('\n')),
+            Err(error) if error.kind() == ErrorKind::NotFound => (
+                initial_bindings(&own_parties, &followed, &(&previous_parties()? - &spare_keys.previous_parties)),
+                false,
+            ),
             Err(fault) => return Err(DeskFault::file(&bindings_file, fault)),
         };
         let names = Arc::new_cyclic(|weak_self| Self {
@@ -119,6 +128,8 @@ impl NameRegistry {
             policy_query: CoalescedRead::default(),
             key_change_count: watch::Sender::default(),
             key_scans: discovery::KeyScans::default(),
+            spare_keys,
+            excess_parties: Mutex::default(),
             logged_party_file_errors: Mutex::default(),
             client: client.clone(),
             credentials_file: directory.join("passes.txt"),
@@ -128,6 +139,7 @@ impl NameRegistry {
                 external_parties,
                 bindings,
                 are_bindings_saved,
+                address_book_version: None,
                 rebinding_warnings: Vec::new(),
             }),
             address_book: watch::Sender::default(),
@@ -150,6 +162,7 @@ impl NameRegistry {
         names.register_read_access()?;
         // Follow parties with missing keys too, so that the journal has no gap when the keys are restored.
         names.followed_parties.send_modify(|followed| followed.extend(names.parties_missing_keys.borrow().iter()));
+        names.generate_spare_keys();
         Ok(names)
     }
 
@@ -171,6 +184,7 @@ impl NameRegistry {
 
     /// Reloads the address book, saves its name bindings, and only then publishes it.
     fn refresh(&self, state: &mut NameRegistryState) -> Result<(), DeskFault> {
+        let version = self.disk.modified_at(&self.address_book_file).ok();
         let ReconciledNames {
             address_book: book,
             bindings,
@@ -189,7 +203,7 @@ impl NameRegistry {
             .map(|binding| binding.party)
             .chain(bindings.unnamed_keyless_parties.iter().copied());
         self.parties_missing_keys.send_replace(own_parties.filter(|party| !self.is_own_party(party)).collect());
-        (state.bindings, state.are_bindings_saved) = (bindings, true);
+        (state.bindings, state.are_bindings_saved, state.address_book_version) = (bindings, true, version);
         state.rebinding_warnings.retain(|earlier| changes.iter().all(|change| change.subject != earlier.subject));
         state.rebinding_warnings.extend(changes);
         self.warnings.send_replace([open_issues, state.rebinding_warnings.clone()].concat());
@@ -262,13 +276,20 @@ impl NameRegistry {
 
     /// Returns the parties whose events the journal records, keyed by display name.
     pub fn followed_parties_by_name(&self) -> BTreeMap<String, Party> {
-        let book = self.address_book();
-        self.followed_parties.borrow().iter().map(|party| (book.party_text(party), *party)).collect()
+        let (book, spare_parties) = (self.address_book(), self.spare_parties());
+        self.followed_parties
+            .borrow()
+            .difference(&spare_parties)
+            .map(|party| (book.party_text(party), *party))
+            .collect()
     }
 
     /// Starts recording the events of an externally signing party in the journal. Blocks on disk I/O.
     pub fn follow(&self, party: Party) -> Result<(), Problem> {
         let mut state = self.lock();
+        if !self.is_followed(&party) {
+            self.check_room_for_party()?;
+        }
         let disk_error = |fault: &dyn std::fmt::Display| report_storage_failure("list of followed parties", fault);
         let mut listed_parties =
             read_followed_parties(&*self.disk, &self.followed_parties_file).map_err(|fault| disk_error(&fault))?;
@@ -289,66 +310,13 @@ impl NameRegistry {
         })
     }
 
-    /// Returns the desk's own party with this name, generating a key if there is none. Blocks on disk I/O.
-    ///
-    /// # Errors
-    /// Fails if the name is invalid or taken, or the key cannot be stored.
-    pub fn create_party(&self, name: &str) -> Result<Party, EngineError> {
-        let name = AddressBook::valid_name(name).map_err(name_error)?;
-        let mut state = self.lock();
-        let own_party = |state: &NameRegistryState| {
-            let has_key = |party: &Party| {
-                state.parties_by_key_name.iter().any(|(key, it)| it == party && AddressBook::is_same_name(key, &name))
-            };
-            self.address_book().party(&name).ok().filter(has_key)
-        };
-        if let Some(party) = own_party(&state) {
-            return Ok(party);
-        }
-        self.refresh(&mut state).map_err(address_book_error)?;
-        let refusal = match self.key_creation_refusal_reason(&state.bindings, &name) {
-            Some(reason) => reason,
-            None => match self.key_service.create_key(&name) {
-                Ok(signer) => {
-                    let party = signer.party();
-                    self.publish_keys(PartyKeys::new(&self.client, &self.weak_self, party, Some(signer)));
-                    state.parties_by_key_name.insert(name, party);
-                    self.refresh(&mut state).map_err(address_book_error)?;
-                    return Ok(party);
-                }
-                Err(DeskFault::InUse(_)) => {
-                    format!("a key for {} exists, but cannot be loaded: see the desk's log", quoted_text(&name))
-                }
-                Err(fault) => return Err(report_storage_failure("key store", fault).into()),
-            },
-        };
-        // Another desk that shares the key store may have created the key.
-        self.add_new_parties(&mut state);
-        own_party(&state).ok_or(EngineError::NameTaken(refusal))
-    }
-
     /// Starts to act for a party. Call this before the party's name becomes visible.
     fn publish_keys(&self, keys: Arc<PartyKeys>) {
         let party = keys.party();
         self.client.read_for(keys.clone());
         // Publish the keys before following the party, so that the follower knows whether the party has a history.
         self.keys_by_party.send_modify(|all| drop(all.insert(party, keys)));
-        self.followed_parties.send_modify(|followed| _ = followed.insert(party));
-    }
-
-    fn key_creation_refusal_reason(&self, bindings: &NameBindings, name: &str) -> Option<String> {
-        let name_taken_message = |binding: &NameBinding| {
-            let (name, address) = (quoted_text(&binding.name), binding.party.address());
-            match self.address_book().entry(&binding.name) {
-                Some(_) => format!("{name} already refers to {address}: choose another name"),
-                None => format!("{name} previously referred to {address}. {REBINDING_ADVICE}"),
-            }
-        };
-        let missing_key_message = || {
-            let warning = self.warnings().into_iter().find(|it| matches!(it.subject, WarningSubject::Party(_)))?;
-            Some(format!("cannot create a key while {}", warning.text))
-        };
-        self.warning_for(name).or_else(|| bindings.get(name).map(name_taken_message)).or_else(missing_key_message)
+        self.followed_parties.send_if_modified(|followed| followed.insert(party));
     }
 
     /// Applies `change` to the address book and saves its file. Blocks on disk I/O.

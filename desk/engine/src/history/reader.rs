@@ -486,7 +486,7 @@ fn may_hide_results(gap: &JournalGap, filter: &SettlementFilter) -> bool {
     !is_complete && since.is_none_or(|since| since <= gap.until.time) && until.is_none_or(|until| until > gap.from.time)
 }
 
-fn position_unavailable_error(reason: &str, message: String) -> Problem {
+pub(super) fn position_unavailable_error(reason: &str, message: String) -> Problem {
     let resource = Some((CURSOR_ERROR_RESOURCE_KIND.to_owned(), reason.to_owned()));
     Problem { resource, ..Problem::new(ProblemKind::PositionUnavailable, message) }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use client::strategy::Unsettled;
 use client::{Client, Shortage, quoted_text};
+use ledger::books::hold::without_hold_marker_leg;
 use ledger::{AssetType, Body, Contract, EventKind, Intent, Leg, Note, Party, Position, Sequence, SettlementEvent};
 use proto::Problem;
 use serde::Serialize;
@@ -11,11 +12,12 @@ use utoipa::ToSchema;
 
 use crate::base::error::EngineError;
 use crate::history::assets::{AssetCache, AssetDecimals};
-use crate::history::lookup::FoundSettlement;
+use crate::history::lookup::{FoundSettlement, SettlementLookup};
 use crate::history::names::NameRegistry;
 use crate::history::warnings::PruningWarnings;
 use crate::model::position::JournalCursor;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus, format_rfc3339};
+use crate::model::visibility::Visibility;
 
 /// A payment, an issue or a swap, as of its last event.
 #[derive(Debug, Serialize, ToSchema)]
@@ -27,12 +29,22 @@ pub struct SettlementView {
     reference: Option<String>,
     #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
     pub status: SettlementStatus,
-    /// The kind of settlement: `payment`, `issue` or `swap`.
+    /// The kind of settlement: `payment`, `issue` or `swap`. A hold is a `payment`, and a transfer with several legs is
+    /// a `swap`.
     kind: &'static str,
+    /// True if the settlement is a redemption. Its kind is `payment`, and its leg names the issuer twice.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    redemption: bool,
     legs: Vec<SettlementLegView>,
+    /// For a hold that was captured in part or with further legs: the captured amount, and then those legs. Present
+    /// only in the response to an instruction and in a lookup by reference.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    net_legs: Vec<SettlementLegView>,
     /// The references of all parties.
     references: Vec<GivenReferenceView>,
-    /// The id of a swap's terms.
+    /// The id of the terms of a swap, transfer or hold.
     #[serde(skip_serializing_if = "Option::is_none")]
     terms: Option<String>,
     /// For an open proposal, the time from which it can no longer be accepted.
@@ -100,6 +112,7 @@ pub struct SettlementPresenter {
     names: Arc<NameRegistry>,
     assets: Arc<AssetCache>,
     pruning_warnings: Arc<PruningWarnings>,
+    settlement_lookup: Arc<SettlementLookup>,
 }
 
 impl SettlementPresenter {
@@ -108,9 +121,16 @@ impl SettlementPresenter {
         names: &Arc<NameRegistry>,
         assets: &Arc<AssetCache>,
         warnings: &Arc<PruningWarnings>,
+        lookup: &Arc<SettlementLookup>,
     ) -> Arc<Self> {
         let (names, assets, warnings) = (Arc::clone(names), Arc::clone(assets), Arc::clone(warnings));
-        Arc::new(Self { client: client.clone(), names, assets, pruning_warnings: warnings })
+        Arc::new(Self {
+            client: client.clone(),
+            names,
+            assets,
+            pruning_warnings: warnings,
+            settlement_lookup: Arc::clone(lookup),
+        })
     }
 
     /// Returns the component that warns when a reference may have been used in pruned history.
@@ -130,17 +150,7 @@ impl SettlementPresenter {
         record: &SettlementRecord,
         viewer: Option<Party>,
     ) -> SettlementView {
-        let (book, mut legs) = (self.names.address_book(), Vec::with_capacity(record.legs.len()));
-        for leg in &record.legs {
-            legs.push(SettlementLegView {
-                payer: book.party_text(&leg.payer),
-                receiver: book.party_text(&leg.receiver),
-                amount: self.assets.amount_text_with_decimals(decimals.for_asset(&leg.asset), &leg.asset, leg.quantity),
-                asset: leg.asset.to_string(),
-                payer_key: leg.payer,
-                minor_units: leg.quantity.to_string(),
-            });
-        }
+        let book = self.names.address_book();
         let warnings = self.pruning_warnings.for_settlement(record, viewer).await;
         let references = record.references.iter().map(|(party, reference, _)| GivenReferenceView {
             party: book.party_text(party),
@@ -150,11 +160,13 @@ impl SettlementPresenter {
             reference: self.display_reference(record, viewer).map(str::to_owned),
             status: record.status(),
             kind: match record.terms_id {
-                Some(_) if record.event_kind != EventKind::Paid => "swap",
+                Some(_) if record.event_kind != EventKind::Paid && !record.is_hold() => "swap",
                 None if record.event_kind == EventKind::Issued => "issue",
                 Some(_) | None => "payment",
             },
-            legs,
+            redemption: record.is_redemption(),
+            legs: self.leg_views(decimals, record.visible_legs()),
+            net_legs: Vec::new(),
             references: references.collect(),
             terms: record.terms_id.map(|terms| terms.to_string()),
             expires_at: record.allocations.iter().map(|(_, locked)| locked.expires_at).min().map(format_rfc3339),
@@ -168,11 +180,43 @@ impl SettlementPresenter {
         }
     }
 
-    /// Builds the view of a lookup result, including the lookup's warning.
-    pub async fn view_of_lookup_result(&self, found: &FoundSettlement) -> Result<SettlementView, Problem> {
+    fn leg_views(&self, decimals: &AssetDecimals, legs: &[Leg]) -> Vec<SettlementLegView> {
+        let book = self.names.address_book();
+        let view = |leg: &Leg| SettlementLegView {
+            payer: book.party_text(&leg.payer),
+            receiver: book.party_text(&leg.receiver),
+            amount: self.assets.amount_text_with_decimals(decimals.for_asset(&leg.asset), &leg.asset, leg.quantity),
+            asset: leg.asset.to_string(),
+            payer_key: leg.payer,
+            minor_units: leg.quantity.to_string(),
+        };
+        legs.iter().map(view).collect()
+    }
+
+    /// Builds the view of a lookup result, including the lookup's warning and the net legs of a capture.
+    pub async fn view_of_lookup_result(
+        &self,
+        visibility: &Visibility,
+        found: &FoundSettlement,
+    ) -> Result<SettlementView, Problem> {
         let mut view = self.view(&found.record, Some(found.party)).await?;
         view.warnings.extend(found.warning.clone());
+        if let Some(legs) = self.settlement_lookup.net_legs_of_capture(visibility, &found.record).await? {
+            view.net_legs =
+                self.leg_views(&self.assets.decimals(legs.iter().map(|it| it.asset).collect()).await?, &legs);
+        }
         Ok(view)
+    }
+
+    /// Builds the view for a receipt. Verifiers compare it with the transaction, so it shows a hold as the swap that
+    /// encodes it.
+    pub async fn view_for_receipt(&self, found: &FoundSettlement) -> Result<SettlementView, Problem> {
+        let (record, party) = (&found.record, Some(found.party));
+        let decimals = self.assets.decimals(record.legs.iter().map(|leg| leg.asset).collect()).await?;
+        let mut view = self.view_with_decimals(&decimals, record, party).await;
+        view.warnings.extend(found.warning.clone());
+        let kind = if record.is_hold() { "swap" } else { view.kind };
+        Ok(SettlementView { kind, redemption: false, legs: self.leg_views(&decimals, &record.legs), ..view })
     }
 
     /// Chooses the reference to display: the viewer's, otherwise that of one of the desk's parties, otherwise any.
@@ -235,7 +279,7 @@ impl SettlementPresenter {
     pub(crate) async fn legs_text(&self, legs: &[Leg], kind: EventKind) -> Result<String, Problem> {
         let (book, mut texts) = (self.names.address_book(), Vec::new());
         let verb = if kind == EventKind::Issued { "issues" } else { "pays" };
-        for Leg { payer, receiver, asset, quantity } in legs {
+        for Leg { payer, receiver, asset, quantity } in without_hold_marker_leg(legs) {
             let (payer, receiver) = (book.party_text(payer), book.party_text(receiver));
             texts.push(format!("{payer} {verb} {} to {receiver}", self.assets.amount_text(asset, quantity).await?));
         }

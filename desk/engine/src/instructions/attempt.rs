@@ -19,7 +19,8 @@ use super::state::{RETRY_PAUSE, SharedInstructionBook};
 use crate::base::error::EngineError;
 use crate::model::record::{OfferReference, SettlementRecord};
 use crate::model::visibility::Visibility;
-use crate::settle::resolver::{LedgerAction, ProposalLocator};
+use crate::settle::capture::ProposalLocator;
+use crate::settle::resolver::LedgerAction;
 
 /// How long a settlement attempt waits for the journal to catch up with the ledger before submitting. Requests to hold
 /// or cancel the instruction are delayed during this wait.
@@ -182,7 +183,7 @@ impl AttemptExecutor {
                 let (signer, name) = (self.dependencies.names.signer(party)?, ProposalLocator::Terms(*terms));
                 self.dependencies
                     .proposals
-                    .cancel(&Visibility::ALL, &signer, EventKind::Withdrawn, &name)
+                    .cancel(&Visibility::ALL, &signer, EventKind::Withdrawn, &name, None)
                     .await
                     .map(Some)
             }

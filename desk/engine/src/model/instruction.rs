@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use client::ReferenceForms;
-use ledger::SettlementReference;
+use client::internal::check_not_after;
+use ledger::{Limits, LogTime, SettlementReference};
 use proto::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -27,6 +28,10 @@ pub enum InstructionAction {
     Reject,
     Withdraw,
     Swap,
+    Hold,
+    Capture,
+    Transfer,
+    Redeem,
 }
 
 /// An instruction to execute immediately. Each action uses the following fields:
@@ -39,6 +44,14 @@ pub enum InstructionAction {
 /// * `accept`: `reference`, and either `terms` or `counterparty`, `deliver` and `receive`.
 /// * `reject`: `terms`, or `counterparty` and its `reference`.
 /// * `withdraw`: `terms`, or the `reference` of the proposal.
+/// * `hold`: `reference`, `counterparty`, `deliver`, and optionally `expires_in`. Only the counterparty can capture the
+///   funds. `reject` and `withdraw` release them.
+/// * `capture`: `reference`, and either `terms` or `counterparty`. Optionally `receive`, which returns the rest of the
+///   hold to its payer, and `legs`, which settle in the same transaction.
+/// * `transfer`: `reference` and `legs`. The desk signs for every payer, and all legs settle in one transaction.
+/// * `redeem`: `reference` and `deliver`. The issuer destroys that amount of its own funds.
+///
+/// Every action also takes `not_after`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({
@@ -61,15 +74,22 @@ pub struct Instruction {
     /// The amount that the party receives.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receive: Option<String>,
-    /// How long a proposal stays open, such as `90s`. The default is `1h`.
+    /// How long a proposal or hold stays open, such as `90s`. The default is `1h`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_in: Option<String>,
-    /// With `accept` and `swap`: the counterparty's reference, if it differs from `reference`.
+    /// With `accept`, `capture` and `swap`: the counterparty's reference, if it differs from `reference`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counterparty_reference: Option<String>,
     /// The id of proposed terms, which identifies all their legs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub terms: Option<String>,
+    /// With `transfer`: 1 to 64 payments. With `capture`: up to 63.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub legs: Option<Vec<InstructionLeg>>,
+    /// The time from which the instruction can no longer take effect, such as `2027-03-31T16:00:00Z`. It may be up to
+    /// 30 days ahead. Send the same time in every repeat.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_after: Option<String>,
     /// The references that older desk versions derived from the same file line. If the party has already used one of
     /// them, it is used instead of `reference`.
     #[serde(skip)]
@@ -77,6 +97,19 @@ pub struct Instruction {
     /// Additional references, which only a file line can set.
     #[serde(skip)]
     pub additional_references: AdditionalReferences,
+}
+
+/// One payment of a transfer or capture.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InstructionLeg {
+    /// The party that pays, whose key the desk must hold. The default is the instruction's `party`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payer: Option<String>,
+    /// The party that receives.
+    pub receiver: String,
+    /// The amount, such as `1000.50 USD`.
+    pub amount: String,
 }
 
 /// The identifiers that an instruction has in addition to its reference. By default there are none.
@@ -91,18 +124,37 @@ pub struct AdditionalReferences {
 }
 
 impl Instruction {
+    /// Returns the legs, cut off just beyond the limit so that an oversized list is refused quickly.
+    pub(crate) fn legs(&self) -> impl Iterator<Item = &InstructionLeg> {
+        self.legs.iter().flatten().take(Limits::V1.legs_max + 1)
+    }
+
+    /// Returns the time from which the instruction must not commit.
+    pub(crate) fn not_after(&self, now: LogTime) -> Result<Option<LogTime>, Problem> {
+        let Some(text) = &self.not_after else { return Ok(None) };
+        let invalid = |reason: &str| Problem::bad_request("not_after", reason);
+        let time: jiff::Timestamp = text
+            .trim()
+            .parse()
+            .map_err(|_fault| invalid("must be a time with a time zone, such as 2027-03-31T16:00:00Z"))?;
+        let time = LogTime::from_unix_millis(time.as_millisecond().try_into().unwrap_or_default());
+        check_not_after(time, now).map(|()| Some(time)).map_err(invalid)
+    }
+
     /// Fails if an optional field outside `allowed` is set, because the instruction's action would ignore that field.
     pub(crate) fn allow_only_fields(&self, allowed: &[&str]) -> Result<(), Problem> {
         let fields = [
-            ("reference", &self.reference),
-            ("counterparty", &self.counterparty),
-            ("deliver", &self.deliver),
-            ("receive", &self.receive),
-            ("expires_in", &self.expires_in),
-            ("counterparty_reference", &self.counterparty_reference),
-            ("terms", &self.terms),
+            ("reference", self.reference.is_some()),
+            ("counterparty", self.counterparty.is_some()),
+            ("deliver", self.deliver.is_some()),
+            ("receive", self.receive.is_some()),
+            ("expires_in", self.expires_in.is_some()),
+            ("counterparty_reference", self.counterparty_reference.is_some()),
+            ("terms", self.terms.is_some()),
+            // Generated clients send an empty list for an unset field.
+            ("legs", self.legs().next().is_some()),
         ];
-        match fields.into_iter().find(|(name, value)| value.is_some() && !allowed.contains(name)) {
+        match fields.into_iter().find(|(name, is_set)| *is_set && !allowed.contains(name)) {
             Some((name, _)) => Err(Problem::bad_request(
                 name,
                 format!("is not valid here: this instruction accepts {}", allowed.join(", ")),

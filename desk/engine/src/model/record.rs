@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use client::write::{Content, have_same_legs};
+use client::write::{Content, REDEMPTION_NONCE, have_same_legs};
 use client::{as_netted_payment, look_alike};
+use ledger::books::hold::{capture_of, without_hold_marker_leg};
 use ledger::{
     Allocation, EventKind, Head, Leg, LogTime, Origin, Party, Sequence, SettlementEvent, SettlementReference, Terms,
     TermsId, TransactionId,
@@ -82,7 +83,7 @@ pub struct SettlementRecord {
     pub terms_id: Option<TermsId>,
     /// The payments of the settlement.
     pub legs: Vec<Leg>,
-    /// The nonce of the terms.
+    /// The nonce of the terms, or [`REDEMPTION_NONCE`] for a redemption.
     pub nonce: u64,
     /// The allocations that hold funds in escrow until the settlement completes.
     pub allocations: Vec<(Origin, Allocation)>,
@@ -119,6 +120,27 @@ impl SettlementRecord {
     /// Returns all parties that pay or receive in the settlement.
     pub(crate) fn parties(&self) -> BTreeSet<Party> {
         self.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]).collect()
+    }
+
+    /// Returns the legs to show to users, which exclude the marker of a payment hold.
+    pub fn visible_legs(&self) -> &[Leg] {
+        without_hold_marker_leg(&self.legs)
+    }
+
+    /// Whether the settlement is a payment hold, in any status.
+    pub fn is_hold(&self) -> bool {
+        self.visible_legs().len() < self.legs.len()
+    }
+
+    /// Whether the settlement is a redemption, whose leg lists the issuer as both payer and receiver.
+    pub fn is_redemption(&self) -> bool {
+        (self.event_kind, self.terms_id, self.nonce) == (EventKind::Paid, None, REDEMPTION_NONCE)
+    }
+
+    /// If the settlement is a captured hold, returns its payment and the reference that an onward transfer would have.
+    pub(crate) fn capture(&self) -> Option<(Leg, SettlementReference)> {
+        let references = self.references.iter().filter(|(.., kind)| *kind == EventKind::Settled);
+        capture_of(&self.legs, references.map(|(party, reference, _)| (party, reference)))
     }
 
     /// Returns the record that results from applying `event` to `before`, or `None` if the legs are unknown or the
@@ -194,7 +216,7 @@ impl SettlementRecord {
     /// Returns the content with which a write under one of this settlement's references is compared.
     pub(crate) fn content(&self) -> Content {
         let kind = if self.status() == SettlementStatus::Settled { self.event_kind } else { EventKind::Proposed };
-        Content { terms: self.terms_id, ..Content::new(kind, &self.legs) }
+        Content { terms: self.terms_id, is_redemption: Some(self.is_redemption()), ..Content::new(kind, &self.legs) }
     }
 
     /// Whether `party` created the settlement's terms under this reference, in a proposal or a swap.

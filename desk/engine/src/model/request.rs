@@ -134,6 +134,8 @@ impl QueuedRequest {
             expires_in: None,
             counterparty_reference: self.counterparty_reference.clone(),
             terms: None,
+            legs: None,
+            not_after: None,
             legacy_references: Vec::new(),
             additional_references: AdditionalReferences::default(),
         }

@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use injected_bugs::{InjectedBug, is_injected};
-use ledger::{AssetType, Leg, LogTime, NoteId, Party, TermsId};
+use ledger::books::hold::net_legs;
+use ledger::{AssetType, Leg, LogTime, NoteId, Party, SettlementReference, TermsId, TransactionId};
 use proto::Problem;
 use seams::sync::Mutex;
 
@@ -53,7 +54,9 @@ struct DeliveryTotals {
     delivered_units_by_account: BTreeMap<PartyAssetPair, i128>,
     /// The terms id and payer of each open proposal whose locked funds are already included in the delivered totals.
     open_proposals: BTreeSet<(TermsId, Party)>,
-    reservations_by_reference: BTreeMap<NoteId, (PartyAssetPair, SettlementDate, i128)>,
+    /// The transaction of the last record, with the payment and the onward reference if that record is a captured hold.
+    last_capture: Option<(TransactionId, (Leg, SettlementReference))>,
+    reservations_by_reference: BTreeMap<NoteId, Vec<(PartyAssetPair, SettlementDate, i128)>>,
     reserved_units_by_account_and_date: BTreeMap<(PartyAssetPair, SettlementDate), i128>,
     /// The reservations of finished deliveries, which the next refresh from the journal removes. Each value is the
     /// `refresh_count` at the time of release, or `None` if the outcome is unknown and the amount must stay reserved
@@ -83,14 +86,25 @@ impl DailyTotals {
 
     /// Adds a pending delivery to its payer's daily total, replacing any earlier reservation with the same reference.
     /// Returns whether the total for the delivery's business date then exceeds the approval threshold.
-    pub(crate) fn reserve_and_check_threshold_exceeded(
+    pub(crate) fn reserve_and_check_threshold_exceeded(&self, rules: &SettlementRules, delivery: Delivery) -> bool {
+        self.replace_and_check(rules, delivery, |_| true)
+    }
+
+    /// Like [`Self::reserve_and_check_threshold_exceeded`], but keeps the reference's reservations for other payers and
+    /// assets.
+    pub(crate) fn add_and_check_threshold_exceeded(&self, rules: &SettlementRules, delivery: Delivery) -> bool {
+        self.replace_and_check(rules, delivery, |account| *account == (delivery.leg.payer, delivery.leg.asset))
+    }
+
+    fn replace_and_check(
         &self,
         rules: &SettlementRules,
         Delivery { reference, leg, date }: Delivery,
+        is_replaced: impl Fn(&PartyAssetPair) -> bool,
     ) -> bool {
         let (account, units, mut totals) =
             ((leg.payer, leg.asset), leg.quantity.min(QUANTITY_MAX).minor_units(), self.delivery_totals.lock());
-        reference.iter().for_each(|reference| totals.remove_reservation(reference));
+        reference.iter().for_each(|reference| totals.remove_reservations(reference, &is_replaced));
         let Some(threshold) = rules.daily_approval_thresholds.get(&leg.asset) else { return false };
         let day = self.calendar.first_business_day(date);
         let sums_up_to_day =
@@ -105,7 +119,7 @@ impl DailyTotals {
             (reserved_units + delivered_units.copied().unwrap_or_default()).saturating_add(leg.quantity.minor_units());
         if let Some(reference) = reference {
             let date = date.unwrap_or_default();
-            totals.reservations_by_reference.insert(reference, (account, date, units));
+            totals.reservations_by_reference.entry(reference).or_default().push((account, date, units));
             *totals.reserved_units_by_account_and_date.entry((account, date)).or_default() += units;
         }
         total > threshold.minor_units() && !is_injected(InjectedBug::DailyTotalIgnored)
@@ -151,7 +165,7 @@ impl DailyTotals {
                     .iter()
                     .filter(|(_, before)| before.is_some_and(|before| before < refresh));
                 let released_references: Vec<NoteId> = released_references.map(|(reference, _)| *reference).collect();
-                released_references.iter().for_each(|reference| totals.remove_reservation(reference));
+                released_references.iter().for_each(|reference| totals.remove_reservations(reference, |_| true));
                 return Ok(());
             }
         }
@@ -175,31 +189,49 @@ impl DeliveryTotals {
 
     /// Adds the deliveries in a journal record to the daily totals. A proposal counts as delivered once its funds are
     /// locked. A seller's open offer is skipped, because its queued instruction has already reserved the amount.
+    /// The remainder that a partial capture returns is not a delivery.
     fn add_record(&mut self, record: &SettlementRecord) {
+        let previous = std::mem::replace(&mut self.last_capture, Some(record.transaction).zip(record.capture()));
+        let legs = match previous {
+            Some((transaction, (payment, reference)))
+                if transaction == record.transaction
+                    && record.find_reference(&payment.receiver, &reference).is_some() =>
+            {
+                net_legs(&payment, &record.legs).split_off(1)
+            }
+            Some(_) | None => record.visible_legs().to_vec(),
+        };
         let (is_settled, seller) =
             (record.status() == SettlementStatus::Settled, OfferReference::seller_reference_of(record));
-        for payer in record.legs.iter().map(|leg| leg.payer).collect::<BTreeSet<Party>>() {
+        for payer in legs.iter().map(|leg| leg.payer).collect::<BTreeSet<Party>>() {
             let was_counted = record.terms_id.is_some_and(|terms| self.open_proposals.remove(&(terms, payer)));
             let is_locked = seller.is_none() && record.allocations.iter().any(|(_, locked)| locked.payer == payer);
             self.open_proposals.extend(record.terms_id.filter(|_| is_locked).map(|terms| (terms, payer)));
             let sign = i128::from(is_settled || is_locked) - i128::from(was_counted);
-            for leg in record.legs.iter().filter(|leg| leg.payer == payer) {
+            for leg in legs.iter().filter(|leg| leg.payer == payer) {
                 *self.delivered_units_by_account.entry((payer, leg.asset)).or_default() +=
                     sign * leg.quantity.min(QUANTITY_MAX).minor_units();
             }
         }
-        let references = record.references.iter().map(|(party, reference, _)| (party, reference));
+        // Keep a capture's reservation until it is released, because the next record has the legs that it covers.
+        let consumed = record.references.iter().filter(|_| self.last_capture.is_none());
+        let references: Vec<_> = consumed.map(|(party, reference, _)| (party, reference)).collect();
         for (party, reference) in references
+            .into_iter()
             .chain(seller.iter().filter(|_| is_settled).map(|(party, seller_reference)| (party, seller_reference)))
         {
-            self.remove_reservation(&NoteId::of_reference(party, reference));
+            self.remove_reservations(&NoteId::of_reference(party, reference), |_| true);
         }
     }
 
-    fn remove_reservation(&mut self, reference: &NoteId) {
-        let Some((account, date, units)) = self.reservations_by_reference.remove(reference) else { return };
+    fn remove_reservations(&mut self, reference: &NoteId, is_removed: impl Fn(&PartyAssetPair) -> bool) {
+        let Some(mut reservations) = self.reservations_by_reference.remove(reference) else { return };
         self.refresh_count_at_release_by_reference.remove(reference);
-        let remaining = self.reserved_units_by_account_and_date.remove(&(account, date)).unwrap_or_default() - units;
-        self.reserved_units_by_account_and_date.extend((remaining > 0).then_some(((account, date), remaining)));
+        for (account, date, units) in reservations.extract_if(.., |(account, ..)| is_removed(account)) {
+            let remaining =
+                self.reserved_units_by_account_and_date.remove(&(account, date)).unwrap_or_default() - units;
+            self.reserved_units_by_account_and_date.extend((remaining > 0).then_some(((account, date), remaining)));
+        }
+        self.reservations_by_reference.extend((!reservations.is_empty()).then_some((*reference, reservations)));
     }
 }

@@ -25,7 +25,6 @@ use crate::model::instruction::{Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
 use crate::settle::direct::require_committed;
 use crate::settle::resolver::{DeskOperation, LedgerAction, ResolvedOperation, Resolver};
-use crate::settle::swap::swap_signers;
 
 /// The result of resolving an instruction against the current asset descriptions.
 #[derive(Debug)]
@@ -117,7 +116,12 @@ impl DecimalsGuard {
     async fn refresh_descriptions(&self, instruction: &Instruction) -> Result<Option<AssetType>, Problem> {
         let unused_received_asset = self.assets.find_unknown_asset_in_amount(instruction.receive.as_deref()).await?;
         let unused_delivered_asset = self.assets.find_unknown_asset_in_amount(instruction.deliver.as_deref()).await?;
-        Ok(unused_delivered_asset.or(unused_received_asset.filter(|_| instruction.action == InstructionAction::Swap)))
+        let mut unused =
+            unused_delivered_asset.or(unused_received_asset.filter(|_| instruction.action == InstructionAction::Swap));
+        for leg in instruction.legs() {
+            unused = unused.or(Box::pin(self.assets.find_unknown_asset_in_amount(Some(&leg.amount))).await?);
+        }
+        Ok(unused)
     }
 
     /// Resolves an instruction that delivers a new asset, which has no asset description and has never been used on the
@@ -136,7 +140,7 @@ impl DecimalsGuard {
         let Some(leg) = delivered_leg(action, &party, &unused_asset) else {
             return Ok(ResolvedInstruction::Resolved(resolution));
         };
-        self.check_rights(caller, &party, action)?;
+        action.check_signers(&self.names, caller, &party)?;
         let signer = self.names.signer(&party)?;
         if self.settlement_lookup.find(party, reference).await?.is_some() {
             return Ok(ResolvedInstruction::Resolved(resolution));
@@ -146,7 +150,8 @@ impl DecimalsGuard {
             // Fail immediately, because none of this asset has been issued. If the instruction waited for funds, the
             // issuer could set the asset's decimals in the meantime, which would change what the amount means.
             let [payer, amount, _] = self.presenter.format_payer_amount_receiver(&leg).await?;
-            let payer = if matches!(action, LedgerAction::Swap(_)) { &payer } else { "the party" };
+            let payer =
+                if matches!(action, LedgerAction::Swap(_)) || leg.payer != party { &payer } else { "the party" };
             return Err(EngineError::InsufficientFunds(format!(
                 "{payer} must deliver {amount}, but none has been issued"
             )));
@@ -160,13 +165,6 @@ impl DecimalsGuard {
 
     pub(crate) fn names(&self) -> &NameRegistry {
         &self.names
-    }
-
-    fn check_rights(&self, caller: &dyn Caller, party: &Party, action: &LedgerAction) -> Result<(), EngineError> {
-        if let LedgerAction::Swap(swap) = action {
-            swap_signers(&self.names, caller, swap.parties)?;
-        }
-        Ok(caller.check_may_act_for(party)?)
     }
 
     /// Marks an asset as used on the ledger without moving funds. The issuer creates a bookkeeping grant for itself and
@@ -197,7 +195,8 @@ impl DecimalsGuard {
         refusal: EngineError,
     ) -> Result<ResolvedInstruction, EngineError> {
         let (mut earlier, mut described_at) = (instruction.clone(), Vec::new());
-        for text in [&mut earlier.deliver, &mut earlier.receive].into_iter().flatten() {
+        let listed_amounts = earlier.legs.iter_mut().flatten().map(|leg| &mut leg.amount);
+        for text in [&mut earlier.deliver, &mut earlier.receive].into_iter().flatten().chain(listed_amounts) {
             if let Some((meaning, log_position)) = self.assets.previous_amount_interpretation(text) {
                 *text = meaning;
                 described_at.push(log_position);
@@ -209,14 +208,15 @@ impl DecimalsGuard {
         else {
             return Err(refusal);
         };
-        self.check_rights(caller, &party, &action)?;
+        action.check_signers(&self.names, caller, &party)?;
         let Some(record) = self.settlement_lookup.catch_up_and_find(party, &reference).await? else {
             return Err(refusal);
         };
         // Treat the instruction as a repeat only if the settlement predates the asset's decimals. A later settlement
         // may have been written with a decimal point, while this instruction may mean whole units.
         let is_earlier = described_at.is_some_and(|log_position| record.journal_position >> 16 <= log_position.get());
-        if is_earlier && action.repeats(&record, &party, &reference) {
+        if is_earlier && action.check_repeats_fully(&self.settlement_lookup, &record, &party, &reference).await.is_ok()
+        {
             let operation = DeskOperation::ActionWithReference(reference, action);
             return Ok(ResolvedInstruction::AlreadySettled(ResolvedOperation { party, operation }, Box::new(record)));
         }
@@ -283,7 +283,10 @@ impl DecimalsGuard {
 /// Returns the leg in which the desk delivers `asset`, or `None` if the operation does not specify that leg.
 fn delivered_leg(action: &LedgerAction, party: &Party, asset: &AssetType) -> Option<Leg> {
     match action {
-        LedgerAction::Pay(leg) | LedgerAction::Issue(leg) => Some(*leg),
+        LedgerAction::Pay(leg) | LedgerAction::Issue(leg) | LedgerAction::Redeem(leg) => Some(*leg),
+        LedgerAction::Transfer(_) | LedgerAction::Capture(_) => {
+            action.listed_legs().iter().find(|leg| leg.asset == *asset).copied()
+        }
         LedgerAction::Propose(terms, _) => terms.legs.iter().find(|leg| leg.payer == *party).copied(),
         LedgerAction::Swap(swap) => swap.terms.legs.iter().find(|leg| leg.asset == *asset).copied(),
         LedgerAction::Accept(_) => None,

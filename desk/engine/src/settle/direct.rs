@@ -1,12 +1,14 @@
 //! Submits the transactions that spend no position and therefore need no contention strategy: issuances, asset
-//! descriptions, and rejections and withdrawals of proposals.
+//! descriptions, captures of whole holds, and rejections and withdrawals of proposals.
 
 use std::sync::Arc;
 
 use client::strategy::Outbox;
 use client::write::{self, Write};
 use client::{Client, Consistency, Outcome, Signer};
-use ledger::{AssetDescription, Body, OutcomeRecord, Rejection, SettlementEvent, SettlementReference};
+use ledger::{
+    AssetDescription, AssetType, Body, LogTime, OutcomeRecord, Party, Rejection, SettlementEvent, SettlementReference,
+};
 
 use crate::base::error::{EngineError, outcome_unknown_error, report_storage_failure};
 use crate::history::assets::AssetCache;
@@ -47,9 +49,10 @@ impl DirectTransactionSender {
         signer: &Arc<dyn Signer>,
         write: &Write,
         reference: Option<&SettlementReference>,
+        not_after: Option<LogTime>,
     ) -> Result<Vec<(SettlementEvent, EventTime)>, EngineError> {
         let (outcome, body) =
-            write::rebuild_if_outdated(&self.client, || self.send_once(signer, write, reference)).await?;
+            write::rebuild_if_outdated(&self.client, || self.send_once(signer, write, reference, not_after)).await?;
         let (record, batch) = require_committed(outcome)?;
         Ok(settlement_events(&record, batch, &body))
     }
@@ -59,8 +62,11 @@ impl DirectTransactionSender {
         signer: &Arc<dyn Signer>,
         write: &Write,
         reference: Option<&SettlementReference>,
+        not_after: Option<LogTime>,
     ) -> Result<(Outcome, Body), EngineError> {
-        let members = write.build(self.client.begin().await?, signer.party(), reference)?;
+        let mut transaction = self.client.begin().await?;
+        transaction.renew(transaction.context().with_expiry_limit(not_after));
+        let members = write.build(transaction, signer.party(), reference)?;
         let (signed, body) = write::sign(&self.client, &**signer, members).await?;
         let [signed] = signed.try_into().expect("only a redemption is an atomic group");
         self.outbox.keep(&signed).await.map_err(|fault| report_storage_failure("outbox", fault))?;
@@ -82,6 +88,14 @@ impl DirectTransactionSender {
         Ok((outcome, body))
     }
 
+    /// Merges a party's many small positions in an asset into a few. Returns the number by which they were reduced.
+    ///
+    /// # Errors
+    /// Fails if the desk does not have the party's key, or no node responds. The merges made so far remain.
+    pub async fn merge_positions(&self, party: &Party, asset: AssetType) -> Result<usize, EngineError> {
+        Ok(write::merge_positions(&self.client, &self.names.signer(party)?, asset).await?)
+    }
+
     /// Records an asset's description on the ledger, unless the identical description already exists.
     ///
     /// # Errors
@@ -90,7 +104,8 @@ impl DirectTransactionSender {
     pub async fn describe_asset(&self, description: &AssetDescription) -> Result<(), EngineError> {
         let asset = description.asset;
         if self.client.description(&asset, Consistency::Linearizable).await?.is_none() {
-            match self.send(&self.names.signer(&asset.issuer)?, &Write::Describe(description.clone()), None).await {
+            match self.send(&self.names.signer(&asset.issuer)?, &Write::Describe(description.clone()), None, None).await
+            {
                 // Ignore this rejection, which means that another desk described the asset first. The code below checks
                 // that the two descriptions are identical.
                 Err(EngineError::Rejected(rejection)) if matches!(*rejection, Rejection::NoteRepeated { .. }) => {}

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::Client;
-use ledger::Party;
+use ledger::{Party, Rejection};
 use proto::{Problem, ProblemKind};
 use serde::Serialize;
 use tokio::sync::{OnceCell, Semaphore, oneshot};
@@ -27,14 +27,14 @@ use crate::history::lookup::SettlementLookup;
 use crate::history::names::NameRegistry;
 use crate::history::view::SettlementPresenter;
 use crate::model::caller::Caller;
-use crate::model::instruction::Instruction;
+use crate::model::instruction::{Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
+use crate::settle::capture::ProposalLocator;
 use crate::settle::decimals::DecimalsGuard;
 use crate::settle::proposals::ProposalService;
-use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, ResolvedOperation, Resolver};
+use crate::settle::resolver::{DeskOperation, LedgerAction, ResolvedOperation, Resolver};
 use crate::settle::stop_enforcer::SettlementStopEnforcer;
 use crate::settle::strategies::ContentionStrategies;
-use crate::settle::swap::swap_signers;
 
 use forecast::DryRunForecast;
 
@@ -59,7 +59,7 @@ pub struct DryRunView {
     pub understood: String,
     /// Whether the instruction was already executed or appears earlier in the request, so that it would change nothing.
     pub repeats: bool,
-    /// The id of a swap's terms.
+    /// The id of the terms of a swap, transfer or hold.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub terms: Option<String>,
     /// Warnings that the instruction may still fail, or that its reference may already have settled.
@@ -207,8 +207,8 @@ impl DryRunRequest {
             ))
             .await?;
         let ResolvedOperation { party, operation } = resolution;
-        if let DeskOperation::ActionWithReference(_, LedgerAction::Swap(swap)) = &operation {
-            swap_signers(names, &*self.caller, swap.parties)?;
+        if let DeskOperation::ActionWithReference(_, action) = &operation {
+            action.check_signers(names, &*self.caller, &party)?;
         }
         self.caller.check_may_act_for(&party)?;
         names.signer(&party)?;
@@ -220,6 +220,9 @@ impl DryRunRequest {
             DeskOperation::ActionWithReference(reference, LedgerAction::Accept(terms)) => {
                 (lookup.find_for_own_party(party, party, reference).await?, Some(ProposalLocator::Terms(*terms)))
             }
+            DeskOperation::ActionWithReference(reference, LedgerAction::Capture(capture)) => {
+                (lookup.find_for_own_party(party, party, reference).await?, Some(capture.hold.clone()))
+            }
             DeskOperation::ActionWithReference(reference, _) => {
                 (lookup.find_for_own_party(party, party, reference).await?, None)
             }
@@ -227,7 +230,7 @@ impl DryRunRequest {
         };
         let proposal = match proposal_name {
             Some(name) => match proposals.find_by_locator(&self.caller.visibility(), &name).await {
-                Err(error) if matches!(operation, DeskOperation::ActionWithReference(..)) => Err(proposals
+                Err(error) if instruction.action == InstructionAction::Accept => Err(proposals
                     .explain_mismatch(
                         &self.caller.visibility(),
                         error,
@@ -238,6 +241,15 @@ impl DryRunRequest {
             },
             None => Err(EngineError::NotProposed(String::new())),
         };
+        if let (Some(record), DeskOperation::ActionWithReference(reference, action)) =
+            (&existing_settlement, &operation)
+        {
+            action.check_repeats_fully(lookup, record, &party, reference).await?;
+        }
+        let now = self.service.client.now();
+        if instruction.not_after(now)?.is_some_and(|limit| limit <= now) && existing_settlement.is_none() {
+            return Err(Rejection::Expired { log_time: now }.into());
+        }
         Ok(InstructionWithSettlementRecords { party, operation, existing_settlement, proposal })
     }
 }

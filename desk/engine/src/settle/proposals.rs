@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::strategy::Request;
-use client::write::Write;
+use client::write::{EXPIRY_ROUND_DURATION_MIN, Write, release_if_long_expired};
 use client::{Client, Consistency, Proposal, Signer, allocations_fitting_one_refund, allocations_to_settle};
 use ledger::view::{LiveOutput, Place};
-use ledger::{Allocation, Contract, EventKind, LogTime, Origin, Party, Rejection, Sequence, Terms, TermsId};
+use ledger::{Allocation, Contract, EventKind, Leg, LogTime, Origin, Party, Rejection, Sequence, Terms, TermsId};
 use proto::Problem;
 use seams::saturating;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::base::keyed::{EntryHandle, RefCountedMap};
@@ -22,8 +22,9 @@ use crate::history::names::NameRegistry;
 use crate::history::view::SettlementPresenter;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 use crate::model::visibility::Visibility;
+use crate::settle::capture::{DeskCapture, ProposalLocator};
 use crate::settle::direct::DirectTransactionSender;
-use crate::settle::resolver::{LedgerAction, ProposalLocator};
+use crate::settle::resolver::LedgerAction;
 
 /// How long an acceptance waits for its proposal, which may have been sent concurrently.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -94,6 +95,56 @@ impl ProposalService {
         })
     }
 
+    /// Returns the hold for `party` to capture, and the legs of the onward transfer.
+    pub(crate) async fn find_for_capture(
+        &self,
+        visibility: &Visibility,
+        party: &Party,
+        capture: &DeskCapture,
+    ) -> Result<(Proposal, Vec<Leg>), EngineError> {
+        let record = self.find_by_locator(visibility, &capture.hold).await?;
+        if !record.involves(party) {
+            return Err(EngineError::NotProposed("the hold is for another party: check the reference".to_owned()));
+        }
+        let hold = self.find_for_acceptance(visibility, party, &terms_of(&record).id()).await?;
+        let (_, onward) = capture.apply_to(&self.presenter, &hold.terms.legs, party).await?;
+        Ok((Write::capturable(hold, party, self.client.now()), onward))
+    }
+
+    /// Reports a rejected capture as the SDK does: by how the hold has ended, if it has.
+    pub(crate) async fn explain_failed_capture(
+        &self,
+        visibility: &Visibility,
+        party: &Party,
+        capture: &DeskCapture,
+        rejection: Box<Rejection>,
+    ) -> EngineError {
+        if matches!(*rejection, Rejection::AllocationExpired { .. }) {
+            return EngineError::ProposalEnded("the hold has expired".to_owned());
+        }
+        if matches!(*rejection, Rejection::InputSpent { .. })
+            && self.follower.wait_until_caught_up().await.is_ok()
+            && let Err(ended) = self.find_for_capture(visibility, party, capture).await
+        {
+            return ended;
+        }
+        EngineError::Rejected(rejection)
+    }
+
+    /// Periodically refunds the expired proposals and holds that no contention strategy of this desk watches, such as
+    /// those of a process that has exited.
+    pub(crate) async fn release_expired_forever(&self) -> ! {
+        loop {
+            sleep(EXPIRY_ROUND_DURATION_MIN).await;
+            // The follower reports a failure of the journal.
+            for record in self.journal.open_proposals().await.unwrap_or_default() {
+                let allocations = record.allocations.iter().map(allocation_output).collect();
+                let proposal = Proposal { terms: terms_of(&record), allocations };
+                release_if_long_expired(&self.client, &proposal, |party| self.names.is_own_party(party)).await;
+            }
+        }
+    }
+
     async fn await_proposal(
         &self,
         visibility: &Visibility,
@@ -129,8 +180,17 @@ impl ProposalService {
                 Write::Request(Request::Propose { terms: terms.clone(), expires_at: self.expiry_time(*expires_in) })
             }
             LedgerAction::Accept(terms) => {
-                Write::Request(Request::Settle(self.find_for_acceptance(visibility, party, terms).await?))
+                Write::accept(self.find_for_acceptance(visibility, party, terms).await?, party, self.client.now())
             }
+            LedgerAction::Redeem(leg) => Write::Redeem(*leg),
+            LedgerAction::Transfer(terms) if terms.legs.iter().all(|leg| leg.payer == *party) => {
+                Write::Request(Request::Settle(Proposal { terms: terms.clone(), allocations: Vec::new() }))
+            }
+            LedgerAction::Transfer(_) => return Err(needs_keys_problem("a transfer with other payers").into()),
+            LedgerAction::Capture(capture) => match self.find_for_capture(visibility, party, capture).await? {
+                (hold, onward) if onward.is_empty() => Write::Capture(hold),
+                _ => return Err(needs_keys_problem("a capture in part or with further legs").into()),
+            },
             LedgerAction::Swap(_) => {
                 let reason = "a swap needs both keys at the desk: prepare `propose` for the party and `accept` for the \
                     counterparty";
@@ -197,6 +257,7 @@ impl ProposalService {
         signer: &Arc<dyn Signer>,
         kind: EventKind,
         locator: &ProposalLocator,
+        not_after: Option<LogTime>,
     ) -> Result<SettlementRecord, EngineError> {
         self.follower.wait_until_caught_up().await?;
         let proposal = self.find_by_locator(visibility, locator).await?;
@@ -211,7 +272,7 @@ impl ProposalService {
         };
         while !is_cancellation_complete(&record, &party, kind) {
             let before = allocations_to_refund(&record, &party, kind);
-            record = self.refund_allocations(visibility, signer, kind, record).await?;
+            record = self.refund_allocations(visibility, signer, kind, record, not_after).await?;
             let was_last = allocations_fitting_one_refund(&before).len() == before.len();
             if was_last || allocations_to_refund(&record, &party, kind).len() >= before.len() {
                 break;
@@ -228,9 +289,10 @@ impl ProposalService {
         signer: &Arc<dyn Signer>,
         kind: EventKind,
         record: SettlementRecord,
+        not_after: Option<LogTime>,
     ) -> Result<SettlementRecord, EngineError> {
         let (party, terms) = (signer.party(), terms_of(&record).id());
-        match self.direct_sender.send(signer, &cancellation(&party, kind, &record)?, None).await {
+        match self.direct_sender.send(signer, &cancellation(&party, kind, &record)?, None, not_after).await {
             Ok(events) => {
                 let journal_record = self.journal.find_by_terms(terms).await?;
                 let from_events = || {
@@ -267,6 +329,10 @@ pub(crate) fn cancellation(party: &Party, kind: EventKind, record: &SettlementRe
     } else {
         Ok(Write::Withdraw(allocations))
     }
+}
+
+pub(crate) fn needs_keys_problem(subject: &str) -> Problem {
+    Problem::bad_request("action", format!("{subject} needs its keys at the desk: send it to POST /v1/settlements"))
 }
 
 pub(crate) fn no_locked_funds_problem() -> Problem {

@@ -1,17 +1,22 @@
 //! Resolves an instruction's names and amounts to the ledger's party ids, asset types and quantities.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::write::Content;
+use client::write::{Content, JointWrite, check_transfer_legs, have_same_legs};
+use ledger::books::hold::hold_marker_leg;
 use ledger::{EventKind, Leg, Party, SettlementReference, Terms, TermsId};
 use proto::Problem;
 
-use super::swap::DeskSwap;
+use super::capture::{DeskCapture, ProposalLocator};
+use super::swap::{DeskSwap, swap_signers};
 use crate::base::error::{EngineError, parse_field};
 use crate::history::assets::AssetCache;
+use crate::history::lookup::SettlementLookup;
 use crate::history::names::NameRegistry;
 use crate::history::references::ReferenceResolver;
+use crate::model::caller::Caller;
 use crate::model::instruction::{Instruction, InstructionAction, required_field};
 use crate::model::record::SettlementRecord;
 
@@ -24,7 +29,7 @@ pub(crate) struct ResolvedOperation {
 
 #[derive(Debug, Clone)]
 pub(crate) enum DeskOperation {
-    /// A payment, issuance, proposal, acceptance or swap, with the reference that makes it idempotent.
+    /// An action with the reference that makes it idempotent.
     ActionWithReference(SettlementReference, LedgerAction),
     /// Refunds a proposal. The kind is [`EventKind::Rejected`] or [`EventKind::Withdrawn`].
     Cancel(EventKind, ProposalLocator),
@@ -38,12 +43,10 @@ pub(crate) enum LedgerAction {
     Propose(Terms, Duration),
     Accept(TermsId),
     Swap(Box<DeskSwap>),
-}
-
-#[derive(Debug, Clone)]
-pub(crate) enum ProposalLocator {
-    Terms(TermsId),
-    Reference(Party, SettlementReference),
+    Capture(Box<DeskCapture>),
+    /// Settles two or more legs, whose payers all sign.
+    Transfer(Terms),
+    Redeem(Leg),
 }
 
 /// Resolves the names and amounts of instructions.
@@ -106,6 +109,14 @@ impl Resolver {
             ),
             // Box the swap's large future, so that it does not increase the size of every payment's task.
             InstructionAction::Swap => Box::pin(self.resolve_swap(instruction, party)).await?,
+            InstructionAction::Hold
+            | InstructionAction::Capture
+            | InstructionAction::Transfer
+            | InstructionAction::Redeem => {
+                let reference = self.resolve_reference(instruction, party).await?;
+                let action = Box::pin(self.resolve_payment_action(instruction, party, &reference)).await?;
+                DeskOperation::ActionWithReference(reference, action)
+            }
             InstructionAction::Reject => {
                 DeskOperation::Cancel(EventKind::Rejected, self.resolve_proposal(instruction, party).await?)
             }
@@ -118,7 +129,8 @@ impl Resolver {
 
     async fn resolve_reference(&self, instruction: &Instruction, party: Party) -> Result<SettlementReference, Problem> {
         let forms = instruction.reference()?;
-        if instruction.action == InstructionAction::Accept && instruction.terms.is_none() {
+        let is_response = matches!(instruction.action, InstructionAction::Accept | InstructionAction::Capture);
+        if is_response && instruction.terms.is_none() {
             return self
                 .reference_resolver
                 .resolve_for_response([party, self.resolve_counterparty(instruction, party)?], &forms)
@@ -140,6 +152,76 @@ impl Resolver {
             return Err(Problem::bad_request("deliver", format!("only {issuer} can issue this asset")));
         }
         Ok(LedgerAction::Issue(leg))
+    }
+
+    /// Resolves a hold, capture, transfer or redemption.
+    async fn resolve_payment_action(
+        &self,
+        instruction: &Instruction,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<LedgerAction, Problem> {
+        if instruction.action == InstructionAction::Hold {
+            instruction.allow_only_fields(&["reference", "counterparty", "deliver", "expires_in"])?;
+            let receiver = self.resolve_counterparty(instruction, party)?;
+            let payment = self.resolve_leg("deliver", &instruction.deliver, party, receiver).await?;
+            let terms = Terms::referenced(vec![payment, hold_marker_leg(receiver)], &party, reference);
+            Ok(LedgerAction::Propose(terms, instruction.expires_in()?))
+        } else if instruction.action == InstructionAction::Capture {
+            self.resolve_capture(instruction, party).await.map(|capture| LedgerAction::Capture(Box::new(capture)))
+        } else if instruction.action == InstructionAction::Transfer {
+            instruction.allow_only_fields(&["reference", "legs"])?;
+            Ok(match self.resolve_listed_legs(instruction, party).await?[..] {
+                [leg] => LedgerAction::Pay(leg),
+                ref legs => LedgerAction::Transfer(Terms::referenced(legs.to_vec(), &party, reference)),
+            })
+        } else {
+            instruction.allow_only_fields(&["reference", "deliver"])?;
+            let leg = self.resolve_leg("deliver", &instruction.deliver, party, party).await?;
+            if leg.asset.issuer != party {
+                let issuer = self.names.address_book().party_text(&leg.asset.issuer);
+                let reason = format!("only {issuer} can redeem this asset: pay the amount to {issuer}");
+                return Err(Problem::bad_request("deliver", reason));
+            }
+            Ok(LedgerAction::Redeem(leg))
+        }
+    }
+
+    async fn resolve_capture(&self, instruction: &Instruction, party: Party) -> Result<DeskCapture, Problem> {
+        let hold = if let Some(terms) = &instruction.terms {
+            instruction.allow_only_fields(&["reference", "terms", "receive", "legs"])?;
+            ProposalLocator::Terms(parse_field("terms", terms)?)
+        } else {
+            instruction.allow_only_fields(&[
+                "reference",
+                "counterparty",
+                "counterparty_reference",
+                "receive",
+                "legs",
+            ])?;
+            let (payer, forms) =
+                (self.resolve_counterparty(instruction, party)?, instruction.counterparty_reference()?);
+            ProposalLocator::Reference(payer, self.reference_resolver.resolve_for_lookup(payer, &forms).await?)
+        };
+        let part = match &instruction.receive {
+            Some(text) => Some(self.assets.parse_amount("receive", text, self.is_dry_run).await?),
+            None => None,
+        };
+        Ok(DeskCapture { hold, part, further_legs: self.resolve_listed_legs(instruction, party).await? })
+    }
+
+    async fn resolve_listed_legs(&self, instruction: &Instruction, party: Party) -> Result<Vec<Leg>, Problem> {
+        let mut legs = Vec::new();
+        for (index, leg) in instruction.legs().enumerate() {
+            let field = |name| format!("legs[{index}].{name}");
+            let payer =
+                leg.payer.as_deref().map_or(Ok(party), |text| self.names.resolve_party(&field("payer"), text))?;
+            let receiver = self.names.resolve_party(&field("receiver"), &leg.receiver)?;
+            let (asset, quantity) = self.assets.parse_amount(&field("amount"), &leg.amount, self.is_dry_run).await?;
+            legs.push(Leg { payer, receiver, asset, quantity });
+        }
+        let checked = check_transfer_legs(&party, &legs, instruction.action == InstructionAction::Capture);
+        checked.map(|()| legs).map_err(|reason| Problem::bad_request("legs", reason))
     }
 
     async fn resolve_swap(&self, instruction: &Instruction, party: Party) -> Result<DeskOperation, Problem> {
@@ -255,14 +337,65 @@ impl LedgerAction {
             Self::Propose(terms, _) => Content::new(EventKind::Proposed, &terms.legs),
             Self::Accept(terms) => Content::of_acceptance(*terms),
             Self::Swap(swap) => swap.content(),
+            Self::Capture(_) => Content::new(EventKind::Settled, &[]),
+            Self::Transfer(terms) => JointWrite::content_of_legs(&terms.legs),
+            Self::Redeem(leg) => Content { is_redemption: Some(true), ..Content::new(EventKind::Paid, &[*leg]) },
         }
     }
 
-    /// Returns whether this action repeats `record`, which has used the party's `reference`.
+    /// Returns the legs that a transfer or capture lists. The desk signs for their payers.
+    pub(crate) fn listed_legs(&self) -> &[Leg] {
+        match self {
+            Self::Transfer(terms) => &terms.legs,
+            Self::Capture(capture) => &capture.further_legs,
+            Self::Pay(_) | Self::Issue(_) | Self::Propose(..) | Self::Accept(_) | Self::Swap(_) | Self::Redeem(_) => {
+                &[]
+            }
+        }
+    }
+
+    /// Returns the payers of [`Self::listed_legs`].
+    pub(crate) fn listed_payers(&self) -> BTreeSet<Party> {
+        self.listed_legs().iter().map(|leg| leg.payer).collect()
+    }
+
+    /// Fails unless the caller may act for every party that signs this action of `party`, and the desk has their keys.
+    pub(crate) fn check_signers(
+        &self,
+        names: &NameRegistry,
+        caller: &dyn Caller,
+        party: &Party,
+    ) -> Result<(), EngineError> {
+        if let Self::Swap(swap) = self {
+            return swap_signers(names, caller, swap.parties).map(drop);
+        }
+        caller.check_may_act_for(party)?;
+        names.signer(party)?;
+        for payer in self.listed_payers() {
+            caller.check_may_act_for(&payer).map_err(|refusal| Problem {
+                message: format!("{}, {}, which pays a leg", refusal.message, names.address_book().party_text(&payer)),
+                ..refusal
+            })?;
+            names.signer(&payer)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the listed legs of any payer, or either leg of a swap, exceed the caller's limits.
+    pub(crate) fn check_joint_delivery_limits(&self, caller: &dyn Caller) -> Result<(), EngineError> {
+        if let Self::Swap(swap) = self {
+            return swap.check_delivery_limits(caller);
+        }
+        Ok(self.listed_payers().iter().try_for_each(|payer| caller.check_may_deliver(payer, self.listed_legs()))?)
+    }
+
+    /// Returns whether this action repeats `record`, which has used the party's `reference`. A capture's onward
+    /// transfer is not compared.
     pub(crate) fn repeats(&self, record: &SettlementRecord, party: &Party, reference: &SettlementReference) -> bool {
         let mut content = self.content();
         match self {
             Self::Swap(swap) => return swap.matches_settlement(record),
+            Self::Capture(capture) => return capture.has_captured(record, party),
             // A party that only accepted a trade has not made this proposal, although the legs are the same.
             Self::Propose(terms, _)
                 if !record.is_initiated_by(party, reference)
@@ -270,7 +403,12 @@ impl LedgerAction {
             {
                 content.terms = Some(terms.id());
             }
-            Self::Pay(_) | Self::Issue(_) | Self::Propose(..) | Self::Accept(_) => {}
+            Self::Pay(_)
+            | Self::Issue(_)
+            | Self::Propose(..)
+            | Self::Accept(_)
+            | Self::Transfer(_)
+            | Self::Redeem(_) => {}
         }
         content.repeats(&record.content())
     }
@@ -282,13 +420,33 @@ impl LedgerAction {
         party: &Party,
         reference: &SettlementReference,
     ) -> Result<(), EngineError> {
-        if self.repeats(record, party, reference) {
-            return Ok(());
-        }
-        Err(EngineError::ReferenceTaken(format!(
-            "{:?} is already used for another instruction: see transaction {}",
-            reference.as_str(),
-            record.transaction
-        )))
+        if self.repeats(record, party, reference) { Ok(()) } else { Err(reference_taken_error(reference, record)) }
     }
+
+    /// Fails like [`Self::check_repeats`], or if the action captures a hold with another onward transfer than `record`.
+    pub(crate) async fn check_repeats_fully(
+        &self,
+        lookup: &SettlementLookup,
+        record: &SettlementRecord,
+        party: &Party,
+        reference: &SettlementReference,
+    ) -> Result<(), EngineError> {
+        self.check_repeats(record, party, reference)?;
+        let Some((payment, _)) = record.capture().filter(|(payment, _)| payment.receiver == *party) else {
+            return Ok(());
+        };
+        let expected = if let Self::Capture(capture) = self { capture.onward_legs(&payment) } else { Some(Vec::new()) };
+        let actual = lookup.find_onward_transfer(record).await?.map(|onward| onward.legs).unwrap_or_default();
+        match expected.is_some_and(|expected| have_same_legs(&expected, &actual)) {
+            true => Ok(()),
+            false => Err(reference_taken_error(reference, record)),
+        }
+    }
+}
+
+pub(crate) fn reference_taken_error(reference: &SettlementReference, record: &SettlementRecord) -> EngineError {
+    let (reference, transaction) = (reference.as_str(), record.transaction);
+    EngineError::ReferenceTaken(format!(
+        "{reference:?} is already used for another instruction: see transaction {transaction}"
+    ))
 }

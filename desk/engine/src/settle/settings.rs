@@ -118,7 +118,7 @@ impl SettlementRules {
     }
 
     pub(crate) fn needs_approval(&self, party: &Party, legs: &[Leg]) -> bool {
-        legs.iter().any(|leg| leg.payer == *party && self.exceeds_approval_threshold(&leg.asset, leg.quantity))
+        deliveries_by_asset(party, legs).any(|leg| self.exceeds_approval_threshold(&leg.asset, leg.quantity))
     }
 
     pub(crate) async fn with_changes(
@@ -213,6 +213,21 @@ impl SettlementRules {
             netting_groups: Some(groups.collect()),
         })
     }
+}
+
+/// Returns one leg for each asset that `party` pays in `legs`, with the total quantity, so that splitting a delivery
+/// does not evade a threshold.
+pub(crate) fn deliveries_by_asset(party: &Party, legs: &[Leg]) -> impl Iterator<Item = Leg> + use<> {
+    let mut totals = Vec::<Leg>::new();
+    for leg in legs.iter().filter(|leg| leg.payer == *party) {
+        match totals.iter_mut().find(|total| total.asset == leg.asset) {
+            Some(total) => {
+                total.quantity = total.quantity.checked_add(leg.quantity).unwrap_or(Quantity::new(i128::MAX))
+            }
+            None => totals.push(*leg),
+        }
+    }
+    totals.into_iter()
 }
 
 fn update_business_days(mut days: BusinessDays, change: &DaySettings) -> Result<BusinessDays, Problem> {

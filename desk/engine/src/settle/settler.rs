@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use client::Client;
 use injected_bugs::{InjectedBug, is_injected};
-use ledger::{AssetType, Party, TermsId};
-use proto::Problem;
+use ledger::{AssetType, LogTime, Party, Rejection, TermsId};
+use proto::{Problem, ProblemKind};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
@@ -23,15 +23,17 @@ use tokio::time::{Instant, timeout_at};
 use super::stop_enforcer::ImmediateInstructionReference;
 use crate::base::error::{EngineError, outcome_unknown_error};
 use crate::base::recent_activity::RecentActivity;
+use crate::history::lookup::FoundSettlement;
 use crate::history::names::NameRegistry;
 use crate::history::view::{SettlementPresenter, SettlementView};
 use crate::model::caller::Caller;
 use crate::model::instruction::{Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
+use crate::settle::capture::ProposalLocator;
 use crate::settle::decimals::{DecimalsGuard, ResolvedInstruction};
 use crate::settle::ordering::{InstructionSequencer, OrderingKey, OrderingKeyUse, OrderingTicket};
 use crate::settle::proposals::ProposalService;
-use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator, ResolvedOperation, Resolver};
+use crate::settle::resolver::{DeskOperation, LedgerAction, ResolvedOperation, Resolver};
 use crate::settle::stop_enforcer::SettlementStopEnforcer;
 
 use committer::Commit;
@@ -166,13 +168,16 @@ impl Settler {
         let counterparty_key =
             |key_use| key(counterparty.as_ref(), counterparty_reference.as_ref().or(reference.as_ref()), key_use);
         let keys = match action {
-            InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Propose => {
-                [own_key(OrderingKeyUse::SettlesOrProposes), None]
-            }
+            InstructionAction::Pay
+            | InstructionAction::Issue
+            | InstructionAction::Propose
+            | InstructionAction::Hold
+            | InstructionAction::Transfer
+            | InstructionAction::Redeem => [own_key(OrderingKeyUse::SettlesOrProposes), None],
             InstructionAction::Swap => {
                 [own_key(OrderingKeyUse::SettlesOrProposes), counterparty_key(OrderingKeyUse::SettlesOrProposes)]
             }
-            InstructionAction::Accept => {
+            InstructionAction::Accept | InstructionAction::Capture => {
                 [counterparty_key(OrderingKeyUse::Accepts), own_key(OrderingKeyUse::SettlesOrProposes)]
             }
             InstructionAction::Reject => [counterparty_key(OrderingKeyUse::Cancels), None],
@@ -208,16 +213,17 @@ impl Settler {
     }
 
     async fn resolve_terms_id(&self, instruction: &Instruction) -> Option<TermsId> {
-        match &self.resolver.for_dry_run().resolve(instruction).await.ok()?.operation {
-            DeskOperation::ActionWithReference(
-                _,
-                LedgerAction::Pay(_) | LedgerAction::Issue(_) | LedgerAction::Swap(_),
-            ) => None,
-            DeskOperation::ActionWithReference(_, LedgerAction::Propose(terms, _)) => Some(terms.id()),
-            DeskOperation::ActionWithReference(_, LedgerAction::Accept(terms))
-            | DeskOperation::Cancel(_, ProposalLocator::Terms(terms)) => Some(*terms),
-            DeskOperation::Cancel(_, ProposalLocator::Reference(party, reference)) => {
-                self.committer.journal.find_by_reference(*party, reference).await.ok()??.terms_id
+        let locator = match self.resolver.for_dry_run().resolve(instruction).await.ok()?.operation {
+            DeskOperation::ActionWithReference(_, LedgerAction::Propose(terms, _)) => return Some(terms.id()),
+            DeskOperation::ActionWithReference(_, LedgerAction::Accept(terms)) => return Some(terms),
+            DeskOperation::ActionWithReference(_, LedgerAction::Capture(capture)) => capture.hold,
+            DeskOperation::ActionWithReference(..) => return None,
+            DeskOperation::Cancel(_, locator) => locator,
+        };
+        match locator {
+            ProposalLocator::Terms(terms) => Some(terms),
+            ProposalLocator::Reference(party, reference) => {
+                self.committer.journal.find_by_reference(party, &reference).await.ok()??.terms_id
             }
         }
     }
@@ -245,7 +251,8 @@ impl Settler {
         }
         caller.record_instruction_result(index, instruction, result.as_ref().map(|(_, record)| record.transaction));
         let (party, record) = result?;
-        Ok(self.presenter.view(&record, Some(party)).await.map_err(outcome_unknown_error)?)
+        let found = FoundSettlement { party, record, warning: None };
+        Ok(self.presenter.view_of_lookup_result(&caller.visibility(), &found).await.map_err(outcome_unknown_error)?)
     }
 
     async fn execute(
@@ -272,7 +279,7 @@ impl Settler {
         let result = self
             .submit(&*self.stop_enforcer.enforce_approval_thresholds(caller, &used_references), instruction, resolution)
             .await;
-        guard.finish(result.as_ref().is_err_and(EngineError::is_outcome_unknown));
+        guard.finish(&used_references, result.as_ref().is_err_and(EngineError::is_outcome_unknown));
         result
     }
 
@@ -282,36 +289,62 @@ impl Settler {
         instruction: &Instruction,
         ResolvedOperation { party, operation }: ResolvedOperation,
     ) -> Result<(Party, SettlementRecord), EngineError> {
-        let visibility = caller.visibility();
+        let (visibility, not_after) = (caller.visibility(), instruction.not_after(self.client.now())?);
         let record = match operation {
             DeskOperation::ActionWithReference(reference, action) => {
                 let second_reference = instruction.additional_references.second_reference.as_ref();
-                let commit =
-                    Commit { settler: self, caller, party, reference: &reference, second_reference, action: &action };
+                let commit = Commit {
+                    settler: self,
+                    caller,
+                    party,
+                    reference: &reference,
+                    second_reference,
+                    action: &action,
+                    not_after,
+                };
                 match commit.run().await {
-                    Err(error @ EngineError::NotProposed(_)) => {
+                    Err(error @ EngineError::NotProposed(_)) if matches!(action, LedgerAction::Accept(_)) => {
                         let intended = Box::pin(self.resolver.locate_proposal_to_accept(instruction, party)).await;
                         Err(Box::pin(self.proposals.explain_mismatch(&visibility, error, intended)).await)
                     }
+                    Err(error @ EngineError::Rejected(_)) => Err(Box::pin(self.explain(error, party, not_after)).await),
                     result => result,
                 }?
             }
             DeskOperation::Cancel(kind, name) => {
                 caller.check_may_act_for(&party)?;
-                Box::pin(self.proposals.cancel(&visibility, &self.names.signer(&party)?, kind, &name)).await?
+                Box::pin(self.proposals.cancel(&visibility, &self.names.signer(&party)?, kind, &name, not_after))
+                    .await?
             }
         };
         Ok((party, record))
     }
+
+    /// Replaces the rejection of an overdue instruction if its reference may have settled in pruned history.
+    async fn explain(&self, error: EngineError, party: Party, not_after: Option<LogTime>) -> EngineError {
+        let is_overdue = matches!(&error, EngineError::Rejected(rejection)
+            if matches!(**rejection, Rejection::Expired { log_time } if not_after.is_some_and(|limit| limit <= log_time)));
+        if !is_overdue {
+            return error;
+        }
+        // The caller relies on this rejection to conclude that no earlier request has taken effect.
+        self.presenter.pruning_warnings().for_unused_reference([party]).await.pop().map_or(error, |warning| {
+            Problem::new(ProblemKind::PositionUnavailable, format!("`not_after` has passed, but {warning}")).into()
+        })
+    }
 }
 
 /// Classifies an action as proposing, accepting or cancelling terms, which determines the earlier instructions that it
-/// must wait for. Returns `None` for payments, issuances and swaps.
+/// must wait for. Returns `None` for actions that settle at once.
 const fn ordering_key_use_for_action(action: InstructionAction) -> Option<OrderingKeyUse> {
     match action {
-        InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Swap => None,
-        InstructionAction::Propose => Some(OrderingKeyUse::SettlesOrProposes),
-        InstructionAction::Accept => Some(OrderingKeyUse::Accepts),
+        InstructionAction::Pay
+        | InstructionAction::Issue
+        | InstructionAction::Swap
+        | InstructionAction::Transfer
+        | InstructionAction::Redeem => None,
+        InstructionAction::Propose | InstructionAction::Hold => Some(OrderingKeyUse::SettlesOrProposes),
+        InstructionAction::Accept | InstructionAction::Capture => Some(OrderingKeyUse::Accepts),
         InstructionAction::Reject | InstructionAction::Withdraw => Some(OrderingKeyUse::Cancels),
     }
 }

@@ -17,7 +17,7 @@ use client::{Client, Consistency, Context, Prepared, Shortage, TransactionBuilde
 use ledger::identifier::canonical_bytes;
 use ledger::view::LiveOutput;
 use ledger::{
-    AssetDescription, AssetType, Body, Command, Contract, Leg, Party, Quantity, SettlementReference, Signature,
+    AssetDescription, AssetType, Body, Command, Contract, Leg, LogTime, Party, Quantity, SettlementReference, Signature,
 };
 use proto::Problem;
 
@@ -31,7 +31,7 @@ use crate::model::instruction::Instruction;
 use crate::model::record::{SettlementRecord, format_rfc3339};
 use crate::settle::decimals::DecimalsGuard;
 use crate::settle::direct::{description_conflict_error, require_committed, settlement_events};
-use crate::settle::proposals::{ProposalService, cancellation};
+use crate::settle::proposals::{ProposalService, cancellation, needs_keys_problem};
 use crate::settle::resolver::{DeskOperation, LedgerAction, ResolvedOperation};
 
 pub use policies::PolicySignature;
@@ -114,12 +114,16 @@ impl ExternalSigning {
         let ResolvedOperation { party, operation } = self.decimals_guard.resolver().resolve(instruction).await?;
         caller.check_may_act_for(&party)?;
         self.decimals_guard.names().check_readable(&party)?;
+        let not_after = instruction.not_after(self.client.now())?;
         let (write, reference) = match operation {
+            DeskOperation::ActionWithReference(_, LedgerAction::Redeem(_)) => {
+                return Err(needs_keys_problem("a redemption").into());
+            }
             DeskOperation::ActionWithReference(reference, action) => {
                 self.check_reference_unused(party, &reference).await?;
                 if let LedgerAction::Pay(Leg { receiver: to, asset, quantity, .. }) = action {
                     let positions = spendable_positions(&self.client.all_holdings(&party).await?, &asset);
-                    let context = *self.begin_transaction().await?.context();
+                    let context = *self.begin_transaction(not_after).await?.context();
                     if !is_too_fragmented(&positions, quantity, context.limits.command_inputs_max) {
                         // Use a command, whose inputs the ledger selects, so that payments prepared at the same time do
                         // not compete for the same positions.
@@ -134,7 +138,7 @@ impl ExternalSigning {
                 None,
             ),
         };
-        let mut transaction = self.begin_transaction().await?;
+        let mut transaction = self.begin_transaction(not_after).await?;
         self.add_funding_inputs(&mut transaction, &party, &write, merges).await?;
         Ok(write.build(transaction, party, reference.as_ref())?.remove(0))
     }
@@ -146,7 +150,7 @@ impl ExternalSigning {
     pub async fn prepare_description(&self, description: AssetDescription) -> Result<Prepared, EngineError> {
         match self.client.description(&description.asset, Consistency::Linearizable).await? {
             Some(existing) => Err(description_conflict_error(&existing)),
-            None => Ok(self.begin_transaction().await?.describe(description).prepare()?),
+            None => Ok(self.begin_transaction(None).await?.describe(description).prepare()?),
         }
     }
 
@@ -212,13 +216,13 @@ impl ExternalSigning {
         ))
     }
 
-    async fn begin_transaction(&self) -> Result<TransactionBuilder, Problem> {
+    async fn begin_transaction(&self, not_after: Option<LogTime>) -> Result<TransactionBuilder, Problem> {
         // An externally signed transaction cannot be rebuilt, so fetch the latest validity limit.
         self.client.fetch_cluster().await?;
         let context = self.client.context().await?;
         let valid_until =
             self.client.now().plus_millis(TRANSACTION_VALIDITY_MS.min(context.limits.validity_ms_max / 2));
-        Ok(TransactionBuilder::new(Context { valid_until, ..context }))
+        Ok(TransactionBuilder::new(Context { valid_until, ..context }.with_expiry_limit(not_after)))
     }
 
     async fn check_reference_unused(&self, party: Party, reference: &SettlementReference) -> Result<(), EngineError> {

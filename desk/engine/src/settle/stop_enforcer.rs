@@ -90,6 +90,9 @@ pub(crate) struct ReferenceGuard {
 #[derive(Debug)]
 pub(crate) struct ImmediateInstructionReference {
     party: Party,
+    /// The party whose reference the instruction consumes. It differs from `party` for the other payers of a transfer,
+    /// whose holds and cancellations of the same reference also stop the transfer.
+    owner: Party,
     reference: SettlementReference,
     /// The id under which a hold, cancellation or pending approval of this reference is recorded.
     reference_id: NoteId,
@@ -106,12 +109,16 @@ impl ImmediateInstructionReference {
         resolution: &ResolvedOperation,
         further: &AdditionalReferences,
     ) -> Vec<Self> {
+        let mut other_payers = BTreeSet::new();
         let references: Vec<(Party, &SettlementReference)> = match &resolution.operation {
             DeskOperation::ActionWithReference(_, LedgerAction::Swap(swap)) => {
                 swap.references.iter().map(|(party, it)| (*party, it)).collect()
             }
-            DeskOperation::ActionWithReference(reference, _) => {
-                [reference].into_iter().chain(&further.second_reference).map(|it| (resolution.party, it)).collect()
+            DeskOperation::ActionWithReference(reference, action) => {
+                other_payers = action.listed_payers();
+                other_payers.remove(&resolution.party);
+                let own = [reference].into_iter().chain(&further.second_reference).map(|it| (resolution.party, it));
+                own.chain(other_payers.iter().map(|payer| (*payer, reference))).collect()
             }
             DeskOperation::Cancel(..) => Vec::new(),
         };
@@ -123,6 +130,7 @@ impl ImmediateInstructionReference {
             for reference_id in [*reference].into_iter().chain(&strip_reference_suffix(reference)) {
                 used_references.push(Self {
                     party: *party,
+                    owner: if other_payers.contains(party) { resolution.party } else { *party },
                     reference: (*reference).clone(),
                     reference_id: NoteId::of_reference(party, reference_id),
                     is_trade_reference,
@@ -130,6 +138,10 @@ impl ImmediateInstructionReference {
             }
         }
         used_references
+    }
+
+    fn is_consumed(&self) -> bool {
+        self.party == self.owner
     }
 }
 
@@ -187,7 +199,11 @@ impl SettlementStopEnforcer {
         Arc::new(ApprovalEnforcingCaller {
             caller,
             stop_enforcer: Arc::clone(self),
-            delivery_references: used.iter().map(|it| (it.party, it.reference_id)).collect(),
+            delivery_references: used
+                .iter()
+                .filter(|it| it.is_consumed())
+                .map(|it| (it.party, it.reference_id))
+                .collect(),
         })
     }
 
@@ -260,7 +276,7 @@ impl SettlementStopEnforcer {
     async fn refuse_if_still_blocked(&self, used: &ImmediateInstructionReference) -> Result<(), EngineError> {
         self.control_log.renew_lease().await.map_err(outcome_unknown_error)?;
         let is_repeat =
-            self.settlement_lookup.find_for_own_party(used.party, used.party, &used.reference).await?.is_some();
+            self.settlement_lookup.find_for_own_party(used.owner, used.owner, &used.reference).await?.is_some();
         let Some(stop) = self.blocking_reason(used).await?.filter(|_| !is_repeat) else { return Ok(()) };
         let remedy = match stop {
             BlockingReason::Cancelled => "a new instruction needs a new reference",
@@ -305,10 +321,12 @@ impl SettlementStopEnforcer {
 
 impl ReferenceGuard {
     /// Marks an in-flight instruction that passed [`SettlementStopEnforcer::check_references_unblocked`] as finished.
-    pub(crate) fn finish(self, is_outcome_unknown: bool) {
-        self.references.iter().for_each(|it| self.stop_enforcer.daily_totals.release(*it, is_outcome_unknown));
-        if is_outcome_unknown {
-            self.stop_enforcer.lock_reference_states().in_doubt_references.extend(&self.references);
+    pub(crate) fn finish(self, used: &[ImmediateInstructionReference], is_outcome_unknown: bool) {
+        for consumed in used.iter().filter(|it| it.is_consumed()).map(|it| it.reference_id) {
+            self.stop_enforcer.daily_totals.release(consumed, is_outcome_unknown);
+            if is_outcome_unknown {
+                self.stop_enforcer.lock_reference_states().in_doubt_references.insert(consumed);
+            }
         }
     }
 }

@@ -10,7 +10,7 @@ use client::strategy::{
     Unsettled, open_for,
 };
 use client::{AddressBook, Client, Signer, Submitter, SubmitterOptions};
-use ledger::{AssetType, Party};
+use ledger::{AssetType, Leg, Party};
 use proto::{Problem, ProblemKind};
 use seams::sync::Mutex;
 use tokio::sync::OnceCell;
@@ -105,6 +105,12 @@ impl ContentionStrategies {
             .await
             .cloned()
             .map_err(Unsettled::Refused)
+    }
+
+    /// Whether one contention strategy of `party` funds all of `legs`.
+    pub(crate) fn funds_all(&self, party: &Party, legs: &[Leg]) -> bool {
+        let strategies = legs.iter().map(|leg| (leg.payer, self.asset_if_strategy_overridden(leg.asset)));
+        matches!(Vec::from_iter(BTreeSet::from_iter(strategies))[..], [(payer, _)] if payer == *party)
     }
 
     /// Fails if either asset uses the `split` contention strategy, which does not support single-transaction swaps.

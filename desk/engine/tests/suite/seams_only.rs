@@ -84,6 +84,8 @@ pub(crate) async fn settle(
         expires_in: None,
         counterparty_reference: None,
         terms: None,
+        legs: None,
+        not_after: None,
         legacy_references: Vec::new(),
         additional_references: desk_engine::AdditionalReferences::default(),
     };
@@ -142,6 +144,8 @@ fn later_instructions_in_a_request_do_not_overtake_one_with_an_unknown_outcome()
                 expires_in: None,
                 counterparty_reference: None,
                 terms: None,
+                legs: None,
+                not_after: None,
                 legacy_references: Vec::new(),
                 additional_references: desk_engine::AdditionalReferences::default(),
             };

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use client::{Total, quoted_text};
 use json::policies::PolicyChangeView;
+use ledger::books::hold::without_hold_marker_leg;
 use ledger::{
     Allocation, AssetType, Body, Command, Contract, Intent, Leg, LogTime, Movements, Note, Party, Quantity, Terms,
     TermsAction, Unlock,
@@ -226,7 +227,10 @@ impl TransactionFormatter {
             TermsAction::Settle => "settle",
             TermsAction::Reject => "reject",
         };
-        let legs: String = terms.legs.iter().map(|leg| format!("\n    {}", self.describe_leg(leg))).collect();
+        let legs: String = without_hold_marker_leg(&terms.legs)
+            .iter()
+            .map(|leg| format!("\n    {}", self.describe_leg(leg)))
+            .collect();
         format!("{verb} terms {}{legs}", terms.id())
     }
 

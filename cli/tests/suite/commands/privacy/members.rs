@@ -30,6 +30,26 @@ pub(super) async fn run_as_role(venue: &Venue, role: Option<Role>, arguments: &[
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_change_feed_shows_only_what_its_credentials_permit() {
+    let venue = Venue::start(&["--private"]).await;
+    let passes = venue.directory.path().join("passes.txt").display().to_string();
+    let pass = run_as_role(&venue, None, &["wallet", "--key", venue.key_file("carol").to_str().unwrap(), "pass"]).await;
+    std::fs::write(&passes, format!("\u{feff}{}\r\n", pass.unwrap().trim())).unwrap();
+    let [alice, carol] = ["marked-alice", "carol"].map(|name| venue.key(name).party().address());
+
+    let own = run_as_role(&venue, None, &["changes", "--passes", &passes]).await.unwrap();
+    assert_eq!(own.matches(&format!("\"party\":\"{carol}\",\"changes\"")).count(), 2, "{own}");
+    assert!(venue.canaries().iter().all(|canary| !contains(own.as_bytes(), canary)), "{own}");
+    for arguments in [&["changes"][..], &["changes", "--follow"], &["changes", "--passes", &passes, "--party", &alice]]
+    {
+        let refusal = run_as_role(&venue, None, arguments).await.unwrap_err();
+        assert!(refusal.contains("private") && !refusal.contains("MARK"), "{arguments:?}: {refusal}");
+    }
+    let all = run_as_role(&venue, Some(Role::Auditor), &["changes"]).await.unwrap();
+    assert!(all.contains("MARK-PAID") && all.contains(own.lines().next().unwrap()), "{all}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_wallet_reads_with_its_key_and_only_an_auditor_verifies_the_ledger() {
     let venue = Venue::start(&["--private"]).await;
     let file = |name: &str| venue.directory.path().join(name).display().to_string();

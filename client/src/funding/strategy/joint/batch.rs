@@ -46,6 +46,7 @@ impl SwapBatch {
                 self.swaps.iter().for_each(|swap| transaction.settle_with_references(&swap.terms, &swap.references));
             },
             check: &|_, _| Ok(()),
+            not_after: None,
         };
         let result = transaction.send(reservations, swap_count).await;
         let latency = started.elapsed();

@@ -15,7 +15,7 @@ use seams::OsEntropy;
 use super::DeskDisk;
 use super::local::LocalDisk;
 use crate::base::error::DeskFault;
-use crate::base::keys::{KeyService, LoadedSigners, PartyFiles};
+use crate::base::keys::{KeyService, LoadedSigners, PartyFiles, StoredKey};
 
 /// The characters that are valid in a party name but not on every file system, as
 /// `(character, percent escape, one-byte substitute)`. Party names never contain `%` or a substitute.
@@ -160,19 +160,43 @@ impl KeyService for KeyDirectory {
     }
 
     fn create_key(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
+        let key = Key::generate(&OsEntropy);
+        self.store_key(name, &key, None)?;
+        Ok(Arc::new(key))
+    }
+
+    fn generate_key(&self) -> Option<Key> {
+        Some(Key::generate(&OsEntropy))
+    }
+
+    fn store_key(&self, name: &str, key: &Key, scanned_version: Option<SystemTime>) -> Result<StoredKey, DeskFault> {
         let name = AddressBook::valid_name(name).map_err(|fault| DeskFault::InvalidSettings(fault.to_string()))?;
         LocalDisk.create_directory(&self.0).map_err(|fault| DeskFault::file(&self.0, fault))?;
-        let _lock = self.lock();
-        let mut existing = self.founding_key_paths(&|_| true)?.into_iter().chain(self.party_file_paths_by_name()?);
-        if let Some((_, path)) = existing.find(|(other, _)| AddressBook::is_same_name(other, &name)) {
-            return Err(DeskFault::InUse(path));
+        let (lock, path) = (self.lock(), self.0.join(format!("{}.key", Self::file_stem_for(&name))));
+        let is_only_change = scanned_version.is_some() && self.modified_at() == scanned_version && !path.exists();
+        if !is_only_change {
+            let is_same = |other: &str| AddressBook::is_same_name(other, &name);
+            let mut existing = self.founding_key_paths(&is_same)?.into_iter().chain(self.party_file_paths_by_name()?);
+            if let Some((_, path)) = existing.find(|(other, _)| is_same(other)) {
+                return Err(DeskFault::InUse(path));
+            }
         }
-        let stem = Self::file_stem_for(&name);
-        let (path, key) = (self.0.join(format!("{stem}.key")), Key::generate(&OsEntropy));
         key.save(&path).map_err(|fault| DeskFault::InvalidSettings(fault.to_string()))?;
+        let version = lock.as_ref().and_then(backdate);
         for created in [&path, &self.0] {
             seams::files::sync_directory_of(created).map_err(|fault| DeskFault::file(created, fault))?;
         }
-        Ok(Arc::new(key))
+        Ok(StoredKey { version, is_only_change })
     }
+}
+
+/// Gives a directory a modification time that no earlier or later change has, and returns it. Returns `None` if the file
+/// system cannot store it exactly.
+fn backdate(directory: &File) -> Option<SystemTime> {
+    let time = SystemTime::now() - 2 * TIMESTAMP_GRANULARITY;
+    directory.set_modified(time).ok()?;
+    if directory.metadata().and_then(|it| it.modified()).is_ok_and(|stored| stored == time) {
+        return Some(time);
+    }
+    directory.set_modified(SystemTime::now()).ok().and(None)
 }

@@ -62,6 +62,12 @@ impl DeskDisk for LocalDisk {
         }
     }
 
+    fn append_text(&self, path: &Path, text: &str) -> io::Result<()> {
+        let mut file = File::options().append(true).open(path)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_data()
+    }
+
     fn read_address_book(&self, path: &Path, base: AddressBook) -> io::Result<AddressBook> {
         base.extended_by(path).map_err(io::Error::other)
     }

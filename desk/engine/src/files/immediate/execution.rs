@@ -14,7 +14,7 @@ use super::stops::NotDueReason;
 use crate::base::error::EngineError;
 use crate::base::keyed::EntryHandle;
 use crate::files::lines::FileSession;
-use crate::files::plan::{LineAction, LineExecutionStage, LinePlan, TradeSide, reference_taken_error};
+use crate::files::plan::{LineAction, LineExecutionStage, LinePlan, TradeSide};
 use crate::files::planned::PlannedLine;
 use crate::files::repeats::RelatedLines;
 use crate::files::report::LineReport;
@@ -22,6 +22,7 @@ use crate::files::sums::{LineMovement, movements_of};
 use crate::history::view::SettlementView;
 use crate::model::instruction::Instruction;
 use crate::model::record::SettlementStatus;
+use crate::settle::resolver::reference_taken_error;
 
 impl FileSession {
     pub(in crate::files) async fn execute_and_report(&self, line: &PlannedLine) -> LineReport {

@@ -25,7 +25,7 @@ use super::line_state::{
     with_matched_suffix,
 };
 use crate::base::error::{EngineError, outcome_unknown_error};
-use crate::files::plan::{TradeSide, reference_taken_error};
+use crate::files::plan::TradeSide;
 use crate::files::report::LineReport;
 use crate::history::follower::LedgerFollower;
 use crate::history::names::NameRegistry;
@@ -33,6 +33,7 @@ use crate::history::view::SettlementPresenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::{AdditionalReferences, Instruction, InstructionAction};
 use crate::model::record::{SettlementRecord, SettlementStatus};
+use crate::settle::resolver::reference_taken_error;
 use crate::settle::settler::Settler;
 
 /// The maximum number of matching steps per side: propose, withdraw, accept, read the result, and two retries after

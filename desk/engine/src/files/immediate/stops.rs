@@ -20,7 +20,7 @@ use trades::{DueStatus, UnsettledReason};
 use super::line_state::{LineIdentity, LineSettlement};
 use crate::base::error::EngineError;
 use crate::files::lines::FileSession;
-use crate::files::plan::{LineAction, reference_taken_error};
+use crate::files::plan::LineAction;
 use crate::files::planned::PlannedLine;
 use crate::files::queued::QueueMode;
 use crate::files::repeats::LineEffect;
@@ -28,6 +28,7 @@ use crate::files::report::LineReport;
 use crate::instructions::UNPUBLISHED_CHANGE_NOTICE;
 use crate::model::instruction::{AdditionalReferences, Instruction, InstructionAction};
 use crate::model::record::{SettlementStatus, format_rfc3339};
+use crate::settle::resolver::reference_taken_error;
 
 /// The reason why a file line must not settle: it is cancelled, on hold or future-dated.
 #[derive(Debug, Clone)]
@@ -236,6 +237,8 @@ impl FileSession {
             expires_in: None,
             counterparty_reference: None,
             terms: None,
+            legs: None,
+            not_after: None,
             legacy_references: Vec::new(),
             additional_references: AdditionalReferences::default(),
         };

@@ -37,12 +37,14 @@ impl LedgerFollower {
         parties: BTreeSet<Party>,
     ) -> Result<ResumedStream, StreamInterruption> {
         let incarnation = continuity::fetch_incarnation(&self.client).await?;
-        let (parties, unreadable): (BTreeSet<Party>, BTreeSet<Party>) =
+        self.names.enforce_party_limit(&followed.parties);
+        let (streamed_parties, unreadable): (BTreeSet<Party>, BTreeSet<Party>) =
             parties.into_iter().partition(|party| self.client.can_read_for(party));
+        let parties = &streamed_parties - &self.names.spare_parties();
         let newest = self.client.position(Consistency::Linearizable).await?;
         let previous_incarnation = self.journal.incarnation().await.map_err(classify_journal_error)?;
         let mut next = self.verify_journal_end(followed, previous_incarnation.as_ref(), &incarnation, &newest).await?;
-        for party in (&followed.parties - &parties).into_iter().filter(|party| self.names.is_followed(party)) {
+        for party in (&followed.parties - &streamed_parties).into_iter().filter(|party| self.names.is_followed(party)) {
             tracing::warn!(
                 party = party.address(),
                 "cannot follow the party: the ledger is private, and the desk has no valid read credential"
@@ -72,7 +74,7 @@ impl LedgerFollower {
         }
         // Open the streams of new and past events before doing anything slow, because the ledger keeps pruning in the
         // meantime.
-        let (events, mut retained_from) = self.open_retained_events(next.batch, &parties).await?;
+        let (events, mut retained_from) = self.open_retained_events(next.batch, &streamed_parties).await?;
         let (next_batch, added) = (next.batch.max(retained_from.batch), &parties - &followed.parties);
         let mut past_events = None;
         if !self.is_continuity_verified() && !added.is_empty() && retained_from.batch < next_batch {
@@ -104,7 +106,7 @@ impl LedgerFollower {
             self.backfill(past_events, JournalGap { from, until: next, cause: GapCause::AddedPast, parties: added })
                 .await?;
         }
-        followed.parties = parties;
+        followed.parties = streamed_parties;
         self.journal
             .set_followed_ledger(followed.clone(), incarnation.clone())
             .await

@@ -148,7 +148,7 @@ impl SettlementFilter {
     fn matches(&self, record: &SettlementRecord) -> bool {
         self.visibility.can_see(record)
             && self.party.is_none_or(|party| record.involves(&party))
-            && self.asset.is_none_or(|asset| record.legs.iter().any(|leg| leg.asset == asset))
+            && self.asset.is_none_or(|asset| record.visible_legs().iter().any(|leg| leg.asset == asset))
             && self.reference.as_ref().is_none_or(|requested| {
                 record.references.iter().any(|(_, stored, _)| look_alike(stored.as_str(), requested.as_str()))
             })
@@ -156,7 +156,7 @@ impl SettlementFilter {
                 .reference_substring
                 .as_ref()
                 .is_none_or(|part| record.references.iter().any(|(_, stored, _)| part.is_contained_in(stored.as_str())))
-            && self.amount.as_ref().is_none_or(|amount| record.legs.iter().any(|leg| amount.may_match(leg)))
+            && self.amount.as_ref().is_none_or(|amount| record.visible_legs().iter().any(|leg| amount.may_match(leg)))
             && self.status.is_none_or(|status| record.status() == status)
             && self.start_time.is_none_or(|since| record.time >= since)
             && self.end_time.is_none_or(|until| record.time < until)

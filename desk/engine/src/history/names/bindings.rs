@@ -72,8 +72,11 @@ impl FromStr for NameBindings {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let mut bindings = Self::default();
-        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
-            if !line.is_empty() && !line.starts_with('#') && bindings.read_line(line).is_none() {
+        for (number, whole_line) in (1..).zip(text.trim_start_matches('\u{feff}').split_inclusive('\n')) {
+            // A crash during a sign-up may leave a part of its line. The key file then binds the name again.
+            let line = whole_line.trim();
+            let may_be_torn = !whole_line.ends_with('\n') && line.starts_with(['k', '\0']);
+            if !line.is_empty() && !line.starts_with('#') && bindings.read_line(line).is_none() && !may_be_torn {
                 return Err(format!(
                     "line {number} is corrupt: restore the file, or delete the line to retire its name"
                 ));
@@ -86,12 +89,16 @@ impl FromStr for NameBindings {
 impl fmt::Display for NameBindings {
     fn fmt(&self, file: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(file, "{FILE_HEADER}")?;
-        for NameBinding { name, party, is_own_party: is_own } in self.bindings_by_name.values() {
-            writeln!(file, "{} {} {name}", if *is_own { "key" } else { "name" }, party.address())?;
-        }
+        self.bindings_by_name.values().try_for_each(|binding| writeln!(file, "{binding}"))?;
         self.issuers_by_symbol
             .iter()
             .try_for_each(|(symbol, issuer)| writeln!(file, "issuer {} {symbol}", issuer.address()))?;
         self.unnamed_keyless_parties.iter().try_for_each(|party| writeln!(file, "lost {}", party.address()))
+    }
+}
+
+impl fmt::Display for NameBinding {
+    fn fmt(&self, line: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(line, "{} {} {}", if self.is_own_party { "key" } else { "name" }, self.party.address(), self.name)
     }
 }

@@ -24,13 +24,25 @@ const SCAN_BUDGET_PERIOD: Duration = Duration::from_secs(10);
 /// The state of the scans that requests trigger.
 #[derive(Debug, Default)]
 pub(super) struct KeyScans {
-    shared_scan: CoalescedRead<()>,
+    shared_scan: CoalescedRead<bool>,
     /// When the budget is full again.
     budget_restored_at: Mutex<Option<Instant>>,
     /// The key store's modification time at the start of the latest completed scan.
     scanned_version: Mutex<Option<SystemTime>>,
     /// The errors of the latest scan, so that they are logged only once.
     logged_errors: Mutex<Vec<String>>,
+}
+
+impl KeyScans {
+    /// Returns the key store's version at the latest scan, if the desk could load every key in it.
+    pub(super) fn complete_version(&self) -> Option<SystemTime> {
+        let version = *self.scanned_version.lock();
+        version.filter(|_| self.logged_errors.lock().is_empty())
+    }
+
+    pub(super) fn set_scanned_version(&self, version: Option<SystemTime>) {
+        *self.scanned_version.lock() = version;
+    }
 }
 
 impl NameRegistry {
@@ -62,32 +74,37 @@ impl NameRegistry {
         if let (InstructionAction::Swap, Some(counterparty)) = (action, counterparty) {
             self.rescan_keys_unless_usable(counterparty, None, [None, None]).await;
         }
-    }
-
-    /// Reads the key store again if it reports a change since the last scan.
-    pub async fn rescan_keys_if_changed(&self) {
-        let modified_at = self.key_service.modified_at();
-        if modified_at.is_some() && modified_at != *self.key_scans.scanned_version.lock() {
-            Box::pin(self.rescan_keys()).await;
+        for leg in instruction.legs() {
+            let payer = leg.payer.as_ref().unwrap_or(party);
+            self.rescan_keys_unless_usable(payer, Some(&leg.receiver), [Some(&leg.amount), None]).await;
         }
     }
 
-    /// Adds the parties whose keys have appeared in the key store, and rechecks the parties that are blocked. Does
-    /// nothing while the budget for scans is used up.
-    pub(crate) async fn rescan_keys(&self) {
+    /// Reads the key store again if it reports a change since the last scan. Returns whether the desk now knows the keys
+    /// that were stored before the call.
+    pub async fn rescan_keys_if_changed(&self) -> bool {
+        let modified_at = self.key_service.modified_at();
+        let is_current = modified_at.is_none() || modified_at == *self.key_scans.scanned_version.lock();
+        is_current || Box::pin(self.rescan_keys()).await
+    }
+
+    /// Adds the parties whose keys have appeared in the key store, and rechecks the parties that are blocked. Returns
+    /// false without a scan while the budget for scans is used up.
+    pub(crate) async fn rescan_keys(&self) -> bool {
         let budget_restored_at = &self.key_scans.budget_restored_at;
         let is_exhausted = budget_restored_at.lock().is_some_and(|at| at > Instant::now() + SCAN_BUDGET_PERIOD);
         if is_exhausted {
-            return;
+            return false;
         }
         let scan = async {
             let started_at = Instant::now();
-            drop(timeout(KEY_SERVICE_TIMEOUT, Box::pin(self.scan_key_store())).await);
+            let has_finished = timeout(KEY_SERVICE_TIMEOUT, Box::pin(self.scan_key_store())).await.is_ok();
             let mut restored_at = budget_restored_at.lock();
             *restored_at =
                 Some(restored_at.unwrap_or(started_at).max(started_at) + started_at.elapsed() * SCAN_TIME_DIVISOR);
+            has_finished
         };
-        self.key_scans.shared_scan.fetch(scan).await;
+        self.key_scans.shared_scan.fetch(scan).await
     }
 
     async fn scan_key_store(&self) {
@@ -99,7 +116,10 @@ impl NameRegistry {
             // If the ledger is unreachable, the request proceeds with what the desk already knows.
             drop(self.refresh_keys().await);
         }
-        *self.key_scans.scanned_version.lock() = modified_at;
+        // Keep the version that a sign-up at this desk has recorded meanwhile.
+        if *self.key_scans.scanned_version.lock() != self.key_service.modified_at() {
+            self.key_scans.set_scanned_version(modified_at);
+        }
     }
 
     /// Adds the parties whose keys have appeared in the key store, and returns whether there were any. Blocks on the
@@ -180,6 +200,6 @@ impl NameRegistry {
     /// Whether the party may have events that the journal has not recorded, when the running desk begins to follow it.
     /// A key that this desk has just generated has none.
     pub(crate) fn may_have_earlier_history(&self, party: &Party) -> bool {
-        self.keys_of(party).is_none_or(|keys| keys.state().may_have_earlier_history)
+        !self.is_spare(party) && self.keys_of(party).is_none_or(|keys| keys.state().may_have_earlier_history)
     }
 }

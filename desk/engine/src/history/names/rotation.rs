@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 use super::NameRegistry;
 use super::party_keys::{PartyKeys, ReadAccess};
+use super::sign_up::party_limit_reason;
 use crate::base::error::EngineError;
 
 /// How long a key refresh waits for the key service. The timeout ensures that a hung service cannot keep the desk from
@@ -49,7 +50,8 @@ impl NameRegistry {
     }
 
     async fn check_keys_against_ledger(&self) -> Result<Arc<[PolicyStatus]>, Problem> {
-        let parties: Vec<Party> = self.followed_parties.borrow().iter().copied().collect();
+        let ignored = &self.spare_parties() | &*self.excess_parties.lock();
+        let parties: Vec<Party> = self.followed_parties.borrow().difference(&ignored).copied().collect();
         let mut is_confirmation = false;
         loop {
             let names = self.weak_self.upgrade();
@@ -242,6 +244,13 @@ impl NameRegistry {
 
     /// Returns the reason why the desk currently cannot act for one of its own parties, with the remedy.
     pub fn blocked_reason(&self, party: &Party) -> Option<String> {
+        if self.excess_parties.lock().contains(party) {
+            return Some(format!(
+                "the desk cannot act for {}: {}",
+                self.address_book().party_text(party),
+                party_limit_reason()
+            ));
+        }
         let keys = self.keys_of(party)?;
         let state = keys.state();
         let lapse = (state.read_access != ReadAccess::Available)

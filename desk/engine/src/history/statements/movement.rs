@@ -18,8 +18,8 @@ use crate::model::marker::is_marker;
 use crate::model::record::SettlementRecord;
 
 /// Why a balance changed. `swap` is one leg of a swap. `lock` locks a proposal's funds, and `unlock` frees them.
-/// `transfer` is the net effect of a transaction without a reference, such as a wallet's payment or issue. `unknown` is
-/// like `transfer`, but falls in a gap of the desk's journal, so the transaction may have had a reference. `gap` is the
+/// `transfer` is a redemption, or the net effect of a transaction without a reference, such as a wallet's payment or
+/// issue. `unknown` is like `transfer`, but falls in a gap of the desk's journal, so the transaction may have had a reference. `gap` is the
 /// net change in batches that the ledger pruned before the desk had read them.
 // Do not reorder the variants, because their encoding is stored in the movement database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, ToSchema)]
@@ -142,6 +142,8 @@ struct TransactionEffect {
 #[derive(Debug, Default)]
 pub(super) struct BatchEffects {
     effects_by_log_position: BTreeMap<Sequence, TransactionEffect>,
+    /// The events of redemptions, by the log position of the transaction that destroys the funds.
+    redemptions: BTreeMap<Sequence, SettlementRecord>,
     changed_output_count: usize,
 }
 
@@ -187,6 +189,11 @@ impl BatchEffects {
     /// Attaches a journal event to its transaction, for each of `parties` that the event involves. This includes a
     /// party that has no output in the transaction because its legs offset each other.
     pub(super) fn add_event(&mut self, event: &SettlementRecord, parties: &BTreeSet<Party>) {
+        if event.is_redemption() {
+            // The reference belongs to a payment to oneself, which precedes the redemption and changes no balance.
+            self.redemptions.insert(event.sequence().plus(1), event.clone());
+            return;
+        }
         // Ignore the event of a payment without a reference, so that the payment is always classified as a `transfer`,
         // whether or not the node reported an event.
         let has_terms_or_reference = event.terms_id.is_some() || !event.references.is_empty();
@@ -226,7 +233,10 @@ impl BatchEffects {
                         && (gap.from.sequence..gap.until.sequence).contains(&sequence)
                         && gap.parties.contains(&party)
                 };
-                let movements = build_movements(effect, &party, &events, !gaps.iter().any(hides_events));
+                let mut movements = build_movements(effect, &party, &events, !gaps.iter().any(hides_events));
+                if let Some(event) = self.redemptions.get(&sequence).filter(|event| event.involves(&party)) {
+                    movements = movements.into_iter().map(|it| it.with_event(event, &party, 0)).collect();
+                }
                 if !movements.is_empty() {
                     postings.push((party, Posting { time, sequence, batch, transaction: id, movements }));
                 }

@@ -158,7 +158,11 @@ impl MovementRecorder {
         loop {
             match self.client.position(Consistency::Linearizable).await {
                 Ok(head) => {
-                    return RecordingStart { head, parties: self.names.watch_followed_parties().borrow().clone() };
+                    let spare_parties = self.names.spare_parties();
+                    return RecordingStart {
+                        head,
+                        parties: &*self.names.watch_followed_parties().borrow() - &spare_parties,
+                    };
                 }
                 // Retry without logging, because the journal's `LedgerFollower` already reports the outage.
                 Err(_problem) => sleep(RETRY_PAUSE).await,
@@ -184,7 +188,8 @@ impl MovementRecorder {
             start.head,
             self.journal.incarnation().await?.map(|incarnation| incarnation.short_hash()).unwrap_or_default(),
         );
-        self.store.run(move |tables| tables.initialise(&(head, incarnation))).await?;
+        let discarded = self.names.discarded_spare_parties();
+        self.store.run(move |tables| tables.initialise(&(head, incarnation)).and(tables.forget(&discarded))).await?;
         self.discard_rolled_back_movements(incarnation).await?;
         let mut streamed_parties = self.follower.watch_streamed_parties();
         let followed_parties = streamed_parties.borrow_and_update().clone();

@@ -302,6 +302,12 @@ impl MovementTables<'_> {
         })
     }
 
+    /// Removes parties that have never had a movement.
+    pub(super) fn forget(&self, parties: &BTreeSet<Party>) -> Result<()> {
+        let statement = "DELETE FROM parties WHERE party = ?1 AND NOT EXISTS (SELECT 1 FROM postings WHERE party = ?1)";
+        parties.iter().try_for_each(|party| self.execute(statement, [party.as_bytes()]).map(drop))
+    }
+
     /// Appends postings, which must be in log order.
     pub(super) fn add_postings(&self, postings: &[(Party, Posting)]) -> Result<()> {
         let mut changes = BTreeMap::<_, BTreeMap<u64, (HistoryBoundary, AssetBalance)>>::new();

@@ -5,20 +5,23 @@ use std::collections::btree_map::Entry;
 
 use client::Shortage;
 use client::strategy::Unsettled;
-use client::write::{Content, have_same_legs};
+use client::write::{Content, have_same_legs, net_debts};
+use ledger::books::hold::{hold_marker_leg, net_legs, payment_leg_of_hold, without_hold_marker_leg};
 use ledger::{AssetType, EventKind, Leg, Party, Quantity, SettlementReference, TermsId};
 use proto::{Problem, ProblemKind};
 
 use super::{DryRunRequest, DryRunService, DryRunView, InstructionWithSettlementRecords};
 use crate::base::error::EngineError;
 use crate::model::record::SettlementRecord;
+use crate::settle::capture::ProposalLocator;
 use crate::settle::ordering::OrderingKey;
 use crate::settle::proposals::{check_proposal_open, is_cancellation_complete, no_locked_funds_problem};
-use crate::settle::resolver::{DeskOperation, LedgerAction, ProposalLocator};
+use crate::settle::resolver::{DeskOperation, LedgerAction};
 use crate::settle::swap::DeskSwap;
 
 /// The maximum number of references and proposals that one dry run tracks. Each takes a few hundred bytes.
 const REFERENCES_AND_PROPOSALS_MAX: usize = 200_000;
+const REDEEM_VERB: &str = "redeem";
 const FUNDING_DEPENDENCY_WARNING: &str = "this instruction needs funds from earlier instructions in the request, which run concurrently: send it after \
      they have settled";
 
@@ -79,10 +82,10 @@ impl DryRunForecast {
                 {
                     return Ok(dry_run_view(Some(&reference), terms, summary, true));
                 }
-                let step = self.predict_effect(desk, party, index, &action, proposal)?;
+                let step = self.predict_effect(desk, party, index, &action, proposal).await?;
                 request.caller.check_may_deliver(&party, &step.legs)?;
+                action.check_joint_delivery_limits(&*request.caller)?;
                 if let LedgerAction::Swap(swap) = &action {
-                    swap.check_delivery_limits(&*request.caller)?;
                     desk.strategies.check_swaps_supported(swap.delivered_assets())?;
                 }
                 let view = self.apply_effect(desk, party, step, Some(&reference)).await?;
@@ -127,7 +130,6 @@ impl DryRunForecast {
         existing_settlement: Option<&SettlementRecord>,
     ) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
         if let Some(record) = existing_settlement {
-            action.check_repeats(record, party, reference)?;
             return Ok(Some((
                 format!("the instruction was already executed, and is {}", record.status().name()),
                 record.terms_id,
@@ -142,7 +144,16 @@ impl DryRunForecast {
             return Ok(None);
         };
         let content = |of: &LedgerAction| Content { terms: terms_id_of(of), ..of.content() };
-        if content(action).repeats(&content(earlier)) {
+        let is_same = match (action, earlier) {
+            (LedgerAction::Capture(one), LedgerAction::Capture(other)) => {
+                (&one.hold, one.part) == (&other.hold, other.part)
+                    && have_same_legs(&one.further_legs, &other.further_legs)
+            }
+            (LedgerAction::Capture(_), _) => false,
+            (LedgerAction::Transfer(_), _) => action.content().repeats(&earlier.content()),
+            _ => content(action).repeats(&content(earlier)),
+        };
+        if is_same {
             Ok(Some((format!("this repeats instruction {index}"), terms_id_of(earlier))))
         } else {
             Err(reference_conflict_error(*index))
@@ -165,7 +176,7 @@ impl DryRunForecast {
         }
     }
 
-    fn predict_effect(
+    async fn predict_effect(
         &self,
         desk: &DryRunService,
         party: Party,
@@ -184,6 +195,25 @@ impl DryRunForecast {
         Ok(match action {
             LedgerAction::Pay(leg) => payment("pay", EventKind::Paid, leg, vec![*leg]),
             LedgerAction::Issue(leg) => payment("issue", EventKind::Issued, leg, vec![]),
+            LedgerAction::Redeem(leg) => {
+                PredictedEffect { credited_legs: vec![], ..payment(REDEEM_VERB, EventKind::Paid, leg, vec![*leg]) }
+            }
+            LedgerAction::Transfer(terms) => {
+                let settled = PredictedSwap {
+                    legs: terms.legs.clone(),
+                    locked_leg_indexes_and_is_unexpired: vec![],
+                    closing_event_and_instruction_index: Some((EventKind::Settled, index)),
+                };
+                PredictedEffect::net("transfer", terms.legs.clone(), None, Some((terms.id(), settled)))?
+            }
+            LedgerAction::Capture(capture) => {
+                let terms = self.resolve_terms(&capture.hold).map_or_else(|| proposal_terms_id(&proposal), Ok)?;
+                let hold = self.find_open_swap(desk, &party, terms, proposal)?;
+                let (payment, onward) = capture.apply_to(&desk.presenter, &hold.legs, &party).await?;
+                let captured = hold.accept(party, terms, index)?.swap;
+                let effect = PredictedEffect::net("capture", onward, Some(&payment), captured)?;
+                PredictedEffect { legs: net_legs(&payment, &effect.legs), ..effect }
+            }
             LedgerAction::Propose(terms, _) => {
                 let own_legs = (0..).zip(&terms.legs).filter(|(_, leg)| leg.payer == party);
                 let (locked, paid) = own_legs.map(|(number, leg)| ((number, true), *leg)).unzip();
@@ -197,7 +227,7 @@ impl DryRunForecast {
                     },
                 ));
                 PredictedEffect {
-                    summary_verb: "propose",
+                    summary_verb: if payment_leg_of_hold(&legs).is_some() { "hold" } else { "propose" },
                     kind: EventKind::Proposed,
                     legs,
                     debited_legs: paid,
@@ -276,8 +306,13 @@ impl DryRunForecast {
         reference: Option<&SettlementReference>,
     ) -> Result<DryRunView, EngineError> {
         let needs_earlier_funds = self.check_funds(desk, &step.debited_legs).await?;
-        let (name, legs) =
-            (desk.names.address_book().party_text(&party), desk.presenter.legs_text(&step.legs, step.kind).await?);
+        let name = desk.names.address_book().party_text(&party);
+        let legs = match step.legs[..] {
+            [leg] if step.summary_verb == REDEEM_VERB => {
+                desk.presenter.format_payer_amount_receiver(&leg).await?[1].clone()
+            }
+            _ => desk.presenter.legs_text(&step.legs, step.kind).await?,
+        };
         let paid = step.debited_legs.iter().map(|leg| (0, leg.payer, leg));
         for (side, party, leg) in paid.chain(step.credited_legs.iter().map(|(party, leg)| (1, *party, leg))) {
             let sum = &mut self.paid_and_received_by_account.entry((party, leg.asset)).or_default()[side];
@@ -337,6 +372,31 @@ impl DryRunForecast {
     }
 }
 
+impl PredictedEffect {
+    /// Predicts the settlement of `legs`, for which each payer needs only its net payment.
+    fn net(
+        summary_verb: &'static str,
+        legs: Vec<Leg>,
+        captured: Option<&Leg>,
+        swap: Option<(TermsId, PredictedSwap)>,
+    ) -> Result<Self, EngineError> {
+        let own_leg = |((party, asset), quantity)| Leg { payer: party, receiver: party, asset, quantity };
+        let reverse = |leg: &Leg| Leg { payer: leg.receiver, receiver: leg.payer, ..*leg };
+        // The net receipts are the net debts of the reversed legs. The hold's payer has already been debited.
+        let escrowed = captured.map(|leg| Leg { payer: hold_marker_leg(leg.receiver).receiver, ..*leg });
+        let reversed: Vec<Leg> = legs.iter().chain(&escrowed).map(reverse).collect();
+        let credits = net_debts(&reversed, None)?;
+        Ok(Self {
+            summary_verb,
+            kind: EventKind::Settled,
+            debited_legs: net_debts(&legs, captured)?.into_iter().map(own_leg).collect(),
+            credited_legs: credits.into_iter().map(own_leg).map(|leg| (leg.receiver, leg)).collect(),
+            legs,
+            swap,
+        })
+    }
+}
+
 impl PredictedSwap {
     fn involves(&self, party: &Party) -> bool {
         self.legs.iter().any(|leg| leg.payer == *party || leg.receiver == *party)
@@ -345,7 +405,11 @@ impl PredictedSwap {
     fn accept(self, party: Party, terms: TermsId, index: usize) -> Result<PredictedEffect, EngineError> {
         let mut paid = Vec::new();
         for (number, leg) in (0..)
-            .zip(&self.legs)
+            .zip(if payment_leg_of_hold(&self.legs).is_some_and(|it| it.receiver == party) {
+                &self.legs[..1]
+            } else {
+                &self.legs
+            })
             .filter(|(number, _)| !self.locked_leg_indexes_and_is_unexpired.contains(&(*number, true)))
         {
             if leg.payer == party {
@@ -358,7 +422,7 @@ impl PredictedSwap {
         }
         let (kind, received) = (EventKind::Settled, self.legs.iter().map(|leg| (leg.receiver, *leg)).collect());
         let (legs, swap) = (
-            self.legs.clone(),
+            without_hold_marker_leg(&self.legs).to_vec(),
             Some((terms, Self { closing_event_and_instruction_index: Some((kind, index)), ..self })),
         );
         Ok(PredictedEffect { summary_verb: "accept", kind, legs, debited_legs: paid, credited_legs: received, swap })
@@ -406,8 +470,8 @@ impl PredictedSwap {
 
 fn terms_id_of(action: &LedgerAction) -> Option<TermsId> {
     match action {
-        LedgerAction::Pay(_) | LedgerAction::Issue(_) => None,
-        LedgerAction::Propose(terms, _) => Some(terms.id()),
+        LedgerAction::Pay(_) | LedgerAction::Issue(_) | LedgerAction::Redeem(_) | LedgerAction::Capture(_) => None,
+        LedgerAction::Propose(terms, _) | LedgerAction::Transfer(terms) => Some(terms.id()),
         LedgerAction::Accept(terms) => Some(*terms),
         LedgerAction::Swap(swap) => Some(swap.terms.id()),
     }

@@ -5,10 +5,11 @@ use std::mem::ManuallyDrop;
 use std::sync::Arc;
 
 use client::Signer;
-use client::strategy::{JointFault, Kept, ReferencePair, Request};
-use client::write::{FirstStep, Write, WriteSteps, at_most_once};
+use client::internal::{redeem, settle_before, settle_jointly};
+use client::strategy::{JointFault, Kept, ReferencePair, Request, Settled, Unsettled};
+use client::write::{FirstStep, JointWrite, Write, WriteSteps, at_most_once};
 use futures::future::OptionFuture;
-use ledger::{AssetType, NoteId, Party, SettlementReference, Terms};
+use ledger::{AssetType, Leg, LogTime, NoteId, Party, SettlementReference, Terms};
 use tokio::sync::Mutex;
 
 use crate::base::error::{EngineError, outcome_unknown_error};
@@ -23,6 +24,7 @@ use crate::model::record::SettlementRecord;
 use crate::settle::direct::DirectTransactionSender;
 use crate::settle::proposals::ProposalService;
 use crate::settle::resolver::LedgerAction;
+use crate::settle::settings::deliveries_by_asset;
 use crate::settle::strategies::ContentionStrategies;
 use crate::settle::swap::{DeskSwap, swap_signers};
 
@@ -34,18 +36,14 @@ pub(super) struct Commit<'a> {
     pub(super) reference: &'a SettlementReference,
     pub(super) second_reference: Option<&'a SettlementReference>,
     pub(super) action: &'a LedgerAction,
+    pub(super) not_after: Option<LogTime>,
 }
 
 impl Commit<'_> {
     /// Returns the record of the new settlement, or of the original if the action is a repeat.
     pub(super) async fn run(mut self) -> Result<SettlementRecord, EngineError> {
         // Check the caller's rights before the lookup, which reveals the original.
-        if let LedgerAction::Swap(swap) = self.action {
-            swap_signers(&self.settler.names, self.caller, swap.parties)?;
-        } else {
-            self.caller.check_may_act_for(&self.party)?;
-            self.settler.names.signer(&self.party)?;
-        }
+        self.action.check_signers(&self.settler.names, self.caller, &self.party)?;
         let committer = &self.settler.committer;
         committer.with_locks(&self.references(), at_most_once(&mut self, FirstStep::LookUp)).await
     }
@@ -59,20 +57,62 @@ impl Commit<'_> {
     }
 
     async fn submit(&self) -> Result<(), EngineError> {
-        let Self { settler, caller, party, reference, second_reference, action } = *self;
-        let signer = &settler.names.signer(&party)?;
-        let terms_lock = if let LedgerAction::Propose(terms, _) = action {
-            Some(settler.proposals.terms_lock(&terms.id()))
-        } else {
-            None
+        let Self { settler, party, reference, action, .. } = *self;
+        let (committer, visibility) = (&settler.committer, self.caller.visibility());
+        let joint_write = match action {
+            LedgerAction::Swap(swap) if self.not_after.is_none() => {
+                return Box::pin(committer.commit_swap(&settler.names, self.caller, swap)).await;
+            }
+            LedgerAction::Swap(swap) => {
+                JointWrite { capture: None, terms: swap.terms.clone(), references: swap.references.clone() }
+            }
+            LedgerAction::Transfer(terms) if !committer.strategies.funds_all(&party, &terms.legs) => {
+                JointWrite::transfer(party, reference.clone(), terms.legs.clone())
+            }
+            LedgerAction::Capture(capture) => {
+                let (hold, onward) = Box::pin(settler.proposals.find_for_capture(&visibility, &party, capture)).await?;
+                if onward.is_empty() {
+                    return Box::pin(self.submit_write(Write::Capture(hold))).await;
+                }
+                JointWrite::capture(party, reference.clone(), hold, onward)
+            }
+            LedgerAction::Pay(_)
+            | LedgerAction::Issue(_)
+            | LedgerAction::Propose(..)
+            | LedgerAction::Accept(_)
+            | LedgerAction::Transfer(_)
+            | LedgerAction::Redeem(_) => {
+                let terms_lock = if let LedgerAction::Propose(terms, _) = action {
+                    Some(settler.proposals.terms_lock(&terms.id()))
+                } else {
+                    None
+                };
+                let _guard = OptionFuture::from(terms_lock.as_ref().map(|lock| lock.lock())).await;
+                return self.submit_write(settler.proposals.to_write(&visibility, &party, action).await?).await;
+            }
         };
-        let _guard = OptionFuture::from(terms_lock.as_ref().map(|lock| lock.lock())).await;
-        let write = settler.proposals.to_write(&caller.visibility(), &party, action).await?;
+        action.check_joint_delivery_limits(self.caller)?;
+        Box::pin(committer.commit_jointly(&settler.names, joint_write, self.not_after)).await
+    }
+
+    /// Submits a write that only the party signs.
+    async fn submit_write(&self, write: Write) -> Result<(), EngineError> {
+        let Self { settler, caller, party, reference, second_reference, action, not_after } = *self;
+        let (committer, signer) = (&settler.committer, &settler.names.signer(&party)?);
         if let Write::Request(request) = write {
-            return settler.committer.settle_with_strategy(caller, signer, request, reference, second_reference).await;
+            return committer
+                .settle_with_strategy(caller, signer, request, reference, second_reference, not_after)
+                .await;
         }
         caller.check_may_deliver(&party, &action.content().legs)?;
-        Box::pin(settler.committer.direct_sender.send(signer, &write, Some(reference))).await.map(drop)
+        if let Write::Redeem(leg) = write {
+            let redemption = async {
+                let swapper = committer.strategies.get_or_open(signer, &[leg.asset]).await?.swapper()?;
+                redeem(&swapper, leg, reference, not_after).await
+            };
+            return committer.finish(Box::pin(redemption).await, &[leg.asset]).await;
+        }
+        Box::pin(committer.direct_sender.send(signer, &write, Some(reference), not_after)).await.map(drop)
     }
 }
 
@@ -81,14 +121,14 @@ impl WriteSteps for Commit<'_> {
     type Error = EngineError;
 
     async fn attempt(&mut self) -> Result<SettlementRecord, EngineError> {
-        let committer = &self.settler.committer;
-        match self.action {
-            LedgerAction::Swap(swap) => Box::pin(committer.commit_swap(&self.settler.names, self.caller, swap)).await?,
-            LedgerAction::Pay(_) | LedgerAction::Issue(_) | LedgerAction::Propose(..) | LedgerAction::Accept(_) => {
-                self.submit().await?
+        match (self.submit().await, self.action) {
+            (Err(EngineError::Rejected(rejection)), LedgerAction::Capture(capture)) => {
+                let (proposals, visibility) = (&self.settler.proposals, self.caller.visibility());
+                return Err(Box::pin(proposals.explain_failed_capture(&visibility, &self.party, capture, rejection)).await);
             }
+            (result, _) => result?,
         }
-        committer.read_committed(self.party, self.reference).await
+        self.settler.committer.read_committed(self.party, self.reference).await
     }
 
     async fn find_original(&self, failure: Option<&EngineError>) -> Result<Option<SettlementRecord>, EngineError> {
@@ -110,12 +150,13 @@ impl WriteSteps for Commit<'_> {
         if let LedgerAction::Swap(swap) = self.action {
             return swap.find_existing_settlement(&self.settler.names, records);
         }
-        let check = |record| self.action.check_repeats(&record, &self.party, self.reference).map(|()| record);
-        records.pop().flatten().map(check).transpose()
+        let Some(record) = records.pop().flatten() else { return Ok(None) };
+        Box::pin(self.action.check_repeats_fully(lookup, &record, &self.party, self.reference)).await?;
+        Ok(Some(record))
     }
 }
 
-/// Submits payments, issuances, proposals, acceptances and swaps to the ledger, at most once per reference.
+/// Submits the actions of instructions to the ledger, at most once per reference.
 #[derive(Debug)]
 pub(crate) struct Committer {
     pub(super) journal: Arc<Journal>,
@@ -182,18 +223,49 @@ impl Committer {
         let signers = &swap_signers(names, caller, swap.parties)?;
         swap.check_delivery_limits(caller)?;
         let joint = self.strategies.get_or_open_swap_settler(signers, swap.delivered_assets()).await?;
-        match joint.settle(swap.terms.clone(), swap.references.clone()).await {
+        let result = joint.settle(swap.terms.clone(), swap.references.clone()).await;
+        self.finish_joint(names, result, &swap.terms.legs).await
+    }
+
+    /// Submits a write of several parties in a transaction of its own, and waits until it is in the journal.
+    async fn commit_jointly(
+        &self,
+        names: &NameRegistry,
+        write: JointWrite,
+        not_after: Option<LogTime>,
+    ) -> Result<(), EngineError> {
+        let (legs, signers) = (write.terms.legs.clone(), write.signers());
+        let mut accounts = Vec::new();
+        for leg in write.captured_payment().into_iter().chain(&legs) {
+            for party in [leg.payer, leg.receiver].iter().filter(|party| signers.contains(party)) {
+                accounts.push((names.signer(party)?, leg.asset));
+            }
+        }
+        let swappers = self.strategies.swappers_for_accounts(accounts).await?;
+        self.finish_joint(names, settle_jointly(swappers, write, not_after).await, &legs).await
+    }
+
+    async fn finish_joint(
+        &self,
+        names: &NameRegistry,
+        result: Result<Settled, JointFault>,
+        legs: &[Leg],
+    ) -> Result<(), EngineError> {
+        let Err(JointFault { party: Some(payer), reason, .. }) = result else {
+            return self.finish(result.map_err(|fault| fault.reason), &[]).await;
+        };
+        let (name, paid) = (names.address_book().party_text(&payer), assets_paid_by(&payer, legs));
+        Err(Box::pin(self.presenter.unsettled_error_for_payer(&name, reason, &paid)).await)
+    }
+
+    /// Waits until a settled transaction is in the journal, or explains the failure of a party that pays `paid`.
+    async fn finish(&self, result: Result<Settled, Unsettled>, paid: &[AssetType]) -> Result<(), EngineError> {
+        match result {
             Ok(settled) => {
                 self.wait_until_journalled(settled.batch, settled.kept).await;
                 Ok(())
             }
-            Err(JointFault { party, reason, .. }) => {
-                let Some(leg) = swap.terms.legs.iter().find(|leg| Some(leg.payer) == party) else {
-                    return Err(reason.into());
-                };
-                let payer = names.address_book().party_text(&leg.payer);
-                Err(Box::pin(self.presenter.unsettled_error_for_payer(&payer, reason, &[leg.asset])).await)
-            }
+            Err(reason) => Err(Box::pin(self.presenter.unsettled_error(reason, paid)).await),
         }
     }
 
@@ -204,27 +276,23 @@ impl Committer {
         request: Request,
         reference: &SettlementReference,
         second_reference: Option<&SettlementReference>,
+        not_after: Option<LogTime>,
     ) -> Result<(), EngineError> {
         let (party, Terms { legs, .. }) = (signer.party(), request.terms());
         caller.check_may_deliver(&party, legs)?;
-        let paid: Vec<AssetType> = legs.iter().filter(|leg| leg.payer == party).map(|leg| leg.asset).collect();
+        let paid = assets_paid_by(&party, legs);
         let settlement = async {
             let strategy = self.strategies.get_or_open(signer, &paid).await?;
-            match second_reference {
-                Some(second_reference) => {
+            match (second_reference, not_after) {
+                (Some(second_reference), _) => {
                     strategy.settle_as_pair(request, ReferencePair::new(reference.clone(), second_reference.clone()))
                 }
-                None => strategy.settle_as(request, reference.clone()),
+                (None, Some(not_after)) => settle_before(&strategy.swapper()?, request, reference.clone(), not_after),
+                (None, None) => strategy.settle_as(request, reference.clone()),
             }
             .await
         };
-        match settlement.await {
-            Ok(settlement) => {
-                self.wait_until_journalled(settlement.batch, settlement.kept).await;
-                Ok(())
-            }
-            Err(reason) => Err(Box::pin(self.presenter.unsettled_error(reason, &paid)).await),
-        }
+        self.finish(settlement.await, &paid).await
     }
 
     /// Waits until the journal has recorded `batch`, then releases the transaction's outbox entry.
@@ -234,4 +302,8 @@ impl Committer {
         self.follower.wait_for_batch(batch).await;
         drop(ManuallyDrop::into_inner(outbox_entry));
     }
+}
+
+fn assets_paid_by(party: &Party, legs: &[Leg]) -> Vec<AssetType> {
+    deliveries_by_asset(party, legs).map(|leg| leg.asset).collect()
 }

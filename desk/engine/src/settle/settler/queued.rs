@@ -19,9 +19,17 @@ impl Settler {
         reference: &SettlementReference,
         action: &LedgerAction,
     ) -> Result<SettlementRecord, EngineError> {
-        Commit { settler: self, caller: &UnrestrictedCaller, party: *party, reference, second_reference: None, action }
-            .run()
-            .await
+        Commit {
+            settler: self,
+            caller: &UnrestrictedCaller,
+            party: *party,
+            reference,
+            second_reference: None,
+            action,
+            not_after: None,
+        }
+        .run()
+        .await
     }
 
     pub(crate) async fn settle_queued_swap(&self, swap: &DeskSwap) -> Result<SettlementRecord, EngineError> {
@@ -45,7 +53,7 @@ impl Settler {
         let request =
             Request::Settle(Proposal { terms: terms.clone(), allocations: vec![allocation_output(allocation)] });
         committer
-            .settle_with_strategy(&UnrestrictedCaller, &self.names.signer(party)?, request, reference, None)
+            .settle_with_strategy(&UnrestrictedCaller, &self.names.signer(party)?, request, reference, None, None)
             .await?;
         committer.read_committed(*party, reference).await
     }

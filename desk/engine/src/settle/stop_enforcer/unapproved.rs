@@ -13,6 +13,7 @@ use crate::model::instruction::Instruction;
 use crate::model::request::QueuedRequest;
 use crate::model::visibility::Visibility;
 use crate::settle::daily_totals::Delivery;
+use crate::settle::settings::deliveries_by_asset;
 
 #[derive(Debug)]
 pub(super) struct ApprovalEnforcingCaller {
@@ -57,25 +58,21 @@ impl Caller for ApprovalEnforcingCaller {
 
     fn check_may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
         self.caller.check_may_deliver(party, legs)?;
-        let (rules, reference) = (
-            self.stop_enforcer.rules(),
-            self.delivery_references.iter().find(|(owner, _)| owner == party).map(|(_, it)| *it),
-        );
-        let mut paid = legs.iter().filter(|leg| leg.payer == *party);
+        let (rules, references) = (self.stop_enforcer.rules(), &self.delivery_references);
+        let reference = references.iter().find(|(owner, _)| owner == party).or(references.first()).map(|(_, it)| *it);
+        let totals = &self.stop_enforcer.daily_totals;
         let cause = if rules.needs_approval(party, legs) {
             "this amount"
-        } else if paid.any(|leg| {
-            self.stop_enforcer
-                .daily_totals
-                .reserve_and_check_threshold_exceeded(&rules, Delivery { reference, leg: *leg, date: None })
-        }) {
+        } else if deliveries_by_asset(party, legs)
+            .any(|leg| totals.add_and_check_threshold_exceeded(&rules, Delivery { reference, leg, date: None }))
+        {
             "this amount takes the party's total for today above the daily threshold and"
         } else {
             return Ok(());
         };
         let message = format!(
             "{cause} needs another token's approval (GET /v1/settings), so it must be queued: send it to POST \
-             /v1/instructions, or send its file with keep=true"
+             /v1/instructions, or send its file with keep=true. Only `pay`, `issue`, `trade` and `swap` can be queued"
         );
         let resource = Some((APPROVAL_RESOURCE_KIND.to_owned(), "needed".to_owned()));
         Err(Problem { resource, ..Problem::new(ProblemKind::Forbidden, message) })
