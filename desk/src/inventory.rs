@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use client::party_file::{KeySource, PartyFile};
-use client::{Client, KeySigner, Signer};
-use desk_engine::{DeskFault, INSTRUCTIONS_FILE, KeyService, LoadedSigners, PartyFiles, RESULTS_FILE};
+use client::{Client, Key, KeySigner, Signer};
+use desk_engine::{DeskFault, INSTRUCTIONS_FILE, KeyService, LoadedSigners, PartyFiles, RESULTS_FILE, StoredKey};
 use ledger::policy::PublicKey;
 use seams::sync::Mutex;
 use service::lost_state::{LostPersistentState, StateInventory, check_operator_accepted_losses};
@@ -171,6 +171,16 @@ struct InventoryRecordingKeyService {
     inventory: StateInventory,
 }
 
+impl InventoryRecordingKeyService {
+    fn record_new_key(&self, name: &str, signer: &dyn Signer) {
+        let entry = key_entry(name, signer);
+        if self.inventory.append(&entry).is_err() {
+            add_to_inventory(&self.inventory, &entry);
+        }
+    }
+}
+
+#[deny(clippy::missing_trait_methods, reason = "a default would hide what the wrapped service can do")]
 impl KeyService for InventoryRecordingKeyService {
     fn signers(&self) -> Result<SignersByName, DeskFault> {
         self.service.signers()
@@ -209,6 +219,14 @@ impl KeyService for InventoryRecordingKeyService {
     }
 
     fn create_key(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
-        self.service.create_key(name).inspect(|signer| add_to_inventory(&self.inventory, &key_entry(name, &**signer)))
+        self.service.create_key(name).inspect(|signer| self.record_new_key(name, &**signer))
+    }
+
+    fn generate_key(&self) -> Option<Key> {
+        self.service.generate_key()
+    }
+
+    fn store_key(&self, name: &str, key: &Key, scanned_version: Option<SystemTime>) -> Result<StoredKey, DeskFault> {
+        self.service.store_key(name, key, scanned_version).inspect(|_| self.record_new_key(name, key))
     }
 }

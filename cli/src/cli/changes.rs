@@ -2,7 +2,7 @@
 //! history that they no longer have.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[command(after_help = "Each line has a `cursor`. A line without a `party` only advances it. To load the lines into \
     PostgreSQL exactly once, see docs/applications/change-feed.md.")]
 pub(super) struct ChangesArguments {
-    /// Print only the changes of this party, given as an address. May be repeated [default: all that you may read]
+    /// Print only the changes of this party, given as an address. May be repeated [default: all parties]
     #[arg(long = "party", value_name = "ADDRESS", value_delimiter = ',')]
     parties: Vec<Party>,
     /// Resume after the cursor of an earlier line [default: start at the first batch]
@@ -40,8 +40,8 @@ pub(super) struct ChangesArguments {
     /// Keep printing new changes, instead of exiting at the end of the log
     #[arg(long)]
     follow: bool,
-    /// File with read credentials for a private ledger, one per line, from `seriatim wallet pass`
-    #[arg(long, value_name = "FILE")]
+    /// File with the parties' read credentials for a private ledger, one per line, from `seriatim wallet pass`
+    #[arg(long, value_name = "FILE", requires = "parties")]
     passes: Option<PathBuf>,
     #[command(flatten)]
     archive: ArchiveSourceArguments,
@@ -56,7 +56,7 @@ pub(super) struct ChangesArguments {
 }
 
 struct Feed {
-    /// The parties to follow. If empty, all readable parties are followed.
+    /// The parties to follow. If empty, all parties are followed.
     parties: BTreeSet<Party>,
     should_follow: bool,
     /// The position that the feed has reached.
@@ -67,15 +67,19 @@ struct Feed {
 }
 
 pub(super) async fn run(arguments: ChangesArguments) -> anyhow::Result<ExitCode> {
-    let ChangesArguments { mut parties, after, follow, passes, archive, offline, endpoints, .. } = arguments;
+    let ChangesArguments { parties, after, follow, passes, archive, offline, endpoints, .. } = arguments;
     let cursor: Option<Cursor> = after.map(|text| text.parse()).transpose().context("--after is invalid")?;
     let credentials = passes.map(read_credentials).transpose()?.unwrap_or_default();
-    if parties.is_empty() {
-        parties.extend(credentials.iter().map(|credential| credential.content.party));
-    }
     let connect = async {
         let client = Endpoints::from(endpoints).client_builder()?.connect()?;
-        credentials.into_iter().try_for_each(|credential| client.add_read_credential(credential))?;
+        for credential in credentials {
+            let (party, expiry) = (credential.content.party.address(), credential.content.valid_until);
+            anyhow::ensure!(
+                expiry > client.now(),
+                "the credential of {party} has expired: renew it with `seriatim wallet pass`"
+            );
+            client.add_read_credential(credential)?;
+        }
         anyhow::Ok(client)
     };
     let mut archive = archive.open().await?;
@@ -121,9 +125,12 @@ impl Feed {
         let head = client.position(Consistency::Linearizable).await?;
         let ledger = ledger_over(client);
         let end = (!self.should_follow).then(|| ledger.cursor_at(&head));
-        if end.is_some() && !io::IsTerminal::is_terminal(&io::stdout()) {
+        if end.is_some() && io::stderr().is_terminal() && !io::stdout().is_terminal() {
             self.progress = progress::new_bar("Reading changes", "batches");
             self.progress.set_length(head.batch);
+        }
+        if let Some(source) = archive {
+            self.archived_events(source, Some(&ledger)).check_ledger(&source.contents().await?).await?;
         }
         loop {
             let Err(error) = self.read_nodes(&ledger, end.as_ref()).await? else { return Ok(()) };
@@ -135,24 +142,51 @@ impl Feed {
                     sleep(POLL_INTERVAL).await;
                 }
                 (ErrorKind::Pruned | ErrorKind::Restored, Some(archive)) => {
-                    let before = self.cursor.clone();
-                    let result = self.read_archive(archive, Some(&ledger)).await;
-                    if self.cursor == before {
-                        let reason =
-                            result.err().map_or_else(|| "it has no later batch".to_owned(), |it| it.to_string());
-                        bail!("{error}\n  The archive cannot continue from the cursor either: {reason}");
-                    }
-                    result?;
-                    if error.kind() == ErrorKind::Restored {
-                        eprintln!("warning: the ledger was restored, but has kept every change up to the cursor");
-                    }
+                    self.continue_from_archive(archive, &ledger, &error).await?;
                 }
                 (ErrorKind::Pruned | ErrorKind::Restored, None) => {
-                    bail!("{error}\n  What to do: pass --archive, to continue from the backup repository")
+                    bail!(
+                        "{error}\n  What to do: pass --archive, or see docs/applications/change-feed.md#pruning-and-restores"
+                    )
                 }
                 _ => return Err(error.into()),
             }
         }
+    }
+
+    /// Reads the archive after the nodes have refused the cursor with `error`. Fails unless that advances the cursor.
+    async fn continue_from_archive(
+        &mut self,
+        source: &ArchiveSource,
+        nodes: &Ledger,
+        error: &settle::Error,
+    ) -> anyhow::Result<()> {
+        const OUTDATED: &str = "the nodes have pruned beyond the end of the archive: pass the repository that the backup \
+            process writes now";
+        let (events, contents, before) =
+            (self.archived_events(source, Some(nodes)), source.contents().await?, self.cursor.clone());
+        anyhow::ensure!(events.check_ledger(&contents).await?, "{error}\n  What to do: {OUTDATED}");
+        let result = self.read_archive(source, Some(nodes)).await;
+        let is_restored = error.kind() == ErrorKind::Restored;
+        match result {
+            Ok(()) if self.cursor != before && is_restored => {
+                eprintln!("warning: the ledger was restored, but has kept every change up to the cursor");
+                Ok(())
+            }
+            result if self.cursor != before => result,
+            Err(fault) if !is_restored => Err(fault),
+            Ok(()) if !is_restored => bail!("{error}\n  What to do: {OUTDATED}"),
+            Ok(()) => bail!("{error}\n  What to do: pass the restored ledger's new repository with --archive"),
+            Err(fault) => bail!(
+                "{error}\n  The archive cannot continue from the cursor either: {fault}\n  What to do: if the restore has \
+                 undone changes, delete your lines after batch {}, and resume from the last one that remains",
+                events.last_surviving_batch(&contents)
+            ),
+        }
+    }
+
+    fn archived_events<'a>(&self, source: &'a ArchiveSource, nodes: Option<&'a Ledger>) -> ArchivedEvents<'a> {
+        ArchivedEvents::new(&*source.archive, nodes, self.parties.clone(), self.cursor.clone())
     }
 
     /// Prints the changes up to `end`. The inner result is that of the ledger, and the outer one that of the output.
@@ -176,7 +210,7 @@ impl Feed {
 
     /// Prints the changes up to the end of the archive. With `--follow` and no nodes, then waits for more.
     async fn read_archive(&mut self, source: &ArchiveSource, nodes: Option<&Ledger>) -> anyhow::Result<()> {
-        let mut events = ArchivedEvents::new(&*source.archive, nodes, self.parties.clone(), self.cursor.clone());
+        let mut events = self.archived_events(source, nodes);
         loop {
             let contents = source.contents().await?;
             while let Some(page) = events.next_page(&contents).await? {

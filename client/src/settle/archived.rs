@@ -6,7 +6,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ledger::batch::BatchRecord;
 use ledger::books::derive_change_events;
 use ledger::{AssetType, Body, Contract, Intent, Limits, Note, OutputId, Party, TransactionId};
-use proto::convert::BatchChanges;
+use proto::convert::{BatchChanges, Consistency};
 use proto::{Problem, ProblemKind};
 
 use super::event_details::{Bodies, add_details, add_proposal_details};
@@ -14,6 +14,7 @@ use super::events::{assets_in, build_page};
 use super::feed::trim_to_range;
 use super::{Asset, Cursor, Error, ErrorKind, Event, Ledger};
 use crate::connection::archive::{ArchiveContents, LogArchive};
+use crate::connection::continuity::has_log_prefix;
 
 /// The number of concurrent searches for proposals that precede the first batch read.
 const CONCURRENT_SEARCHES_MAX: usize = 8;
@@ -54,6 +55,44 @@ impl<'a> ArchivedEvents<'a> {
         self.cursor.clone()
     }
 
+    /// Checks that the archive's history leads to that of the nodes, if there are any. Returns false if the nodes have
+    /// pruned too much to tell.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if the archive belongs to another ledger.
+    pub async fn check_ledger(&self, contents: &ArchiveContents) -> Result<bool, Error> {
+        let foreign =
+            || Error::invalid_argument("the archive belongs to another ledger than the nodes: check --archive");
+        let Some((nodes, last)) = self.nodes.zip(contents.batches.last()) else {
+            // Nothing remains of a foreign archive once it is restricted to the nodes' history.
+            let is_discarded = contents.restores.last().is_some_and(|restore| restore.last_surviving_batch == 0);
+            return if self.nodes.is_some() && is_discarded { Err(foreign()) } else { Ok(true) };
+        };
+        let records = self.archive.read_batches_from(last).await?;
+        let Some(BatchRecord { head, .. }) = records.iter().find(|it| it.head.batch == last) else { return Ok(false) };
+        let check = || async {
+            let newest = nodes.client().position(Consistency::Linearizable).await?;
+            let is_same_name = newest.cluster == head.cluster;
+            Ok(if is_same_name {
+                has_log_prefix(nodes.client(), &newest, head.size, &head.log_root).await?
+            } else {
+                Some(false)
+            })
+        };
+        match nodes.read_with_retries(nodes.0.timeout, check).await? {
+            Some(false) => Err(foreign()),
+            is_prefix => Ok(is_prefix.is_some()),
+        }
+    }
+
+    /// Returns the last batch before the cursor that has survived the ledger's restores.
+    #[must_use]
+    pub fn last_surviving_batch(&self, contents: &ArchiveContents) -> u64 {
+        let position = self.cursor.as_ref().map_or(0, Cursor::batch);
+        let restored = contents.restores.iter().map(|restore| restore.last_surviving_batch);
+        restored.chain(contents.batches.last()).filter(|batch| *batch < position).max().unwrap_or_default()
+    }
+
     /// Returns the events of the next few batches, or `None` at the end of `contents`.
     ///
     /// # Errors
@@ -64,10 +103,7 @@ impl<'a> ArchivedEvents<'a> {
         let position = self.cursor.as_ref().map_or(0, Cursor::batch);
         let first = if self.is_cursor_checked || position == 0 { position + 1 } else { position };
         if position > last {
-            let message = format!(
-                "the cursor is at batch {position}, but the archive ends at batch {last}: read from the nodes, or wait \
-                 for the backup process"
-            );
+            let message = format!("the cursor is at batch {position}, but the archive ends at batch {last}");
             return Err(Error::from_problem_kind(ErrorKind::Unavailable, ProblemKind::PositionUnavailable, message));
         } else if first > last {
             return Ok(None);

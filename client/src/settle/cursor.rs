@@ -286,7 +286,8 @@ impl FromStr for Cursor {
         };
         let corrupt = || {
             Error::invalid_argument(
-                "the text is not a cursor, or was altered: store cursors unchanged, with up to 256 characters",
+                "the text is not a cursor, or was altered: pass the `cursor` of an event or a balance unchanged. It has up to \
+                 256 characters",
             )
         };
         decode().map(Self).ok_or_else(corrupt)

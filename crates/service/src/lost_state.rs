@@ -6,7 +6,7 @@
 //! ([`StateInventory`]).
 
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use crate::settings::trim_quotes;
@@ -103,6 +103,16 @@ impl StateInventory {
     /// If the inventory file cannot be read or written.
     pub fn record(&self, entry: &str) -> io::Result<()> {
         self.update(|entries| entries.extend([entry.to_owned()]))
+    }
+
+    /// Adds a new entry like [`Self::record`], at a cost that does not depend on the number of entries.
+    ///
+    /// # Errors
+    /// If the inventory file does not exist or cannot be written.
+    pub fn append(&self, entry: &str) -> io::Result<()> {
+        let mut file = std::fs::File::options().append(true).open(&self.0)?;
+        // The first line break ends any entry that a crash has cut off.
+        file.write_all(format!("\n{entry}\n").as_bytes()).and_then(|()| file.sync_data())
     }
 
     /// Applies `change` to the inventory's entries, atomically and durably. Skips the write if the entries are

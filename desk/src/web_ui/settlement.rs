@@ -83,10 +83,21 @@ async fn render(ui_request: UiRequest, position: JournalCursor, form: FilledForm
     let proofs = with_screen_part_timeout(CheckedProofs::fetch_and_verify(desk, &events)).await;
     let title = desk.engine.presenter().display_reference(record, None).unwrap_or("No reference");
     let decimals = desk.engine.assets().decimals_for_settlements(std::slice::from_ref(record)).await?;
+    let net_legs = desk.engine.settlement_lookup().net_legs_of_capture(&ui_request.visibility(), record).await?;
+    let captured = net_legs.map(|legs| {
+        desk.engine.assets().amount_text_with_decimals(
+            decimals.for_asset(&legs[0].asset),
+            &legs[0].asset,
+            legs[0].quantity,
+        )
+    });
     let body = html! {
         #summary data-live {
             .heading { h1 { (untrusted_text_markup(title)) " " (status_badge(record.status())) } }
             section .card.summary { (legs_markup(desk, &decimals, record, LEGS_MAX)) (render_details(desk, record)) }
+            @if let Some(amount) = captured {
+                p { "The receiver captured " (amount) " of this hold. Another settlement in the same transaction has the remainder and any further payments." }
+            }
         }
         @if let Err(unknown) = record.check_outcome_known() { (unavailable_notice(&unknown)) }
         (super::components::duplicate_warnings_markup(&desk.engine.presenter().pruning_warnings().for_settlement(record, None).await))

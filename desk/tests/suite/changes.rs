@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::fixture::{TestDesk, pay, run_process, strings_at, with_desk, with_fields};
+use crate::fixture::{TestDesk, options, pay, run_process, strings_at, with_desk, with_fields};
 
 async fn sign_up_and_fund(desk: &TestDesk, name: &str) {
     desk.post_ok("parties", json!({ "name": name })).await;
@@ -44,10 +44,15 @@ fn a_scoped_token_reads_only_its_own_changes_and_balances() {
 #[test]
 fn sign_ups_rarely_change_the_followed_parties_and_survive_a_restart() {
     let (ledger, directory) = (client::testkit::LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let spare_parties =
-        || std::fs::read_to_string(directory.path().join("first/spare-parties.txt")).unwrap_or_default();
+    let spare_parties = || std::fs::read_to_string(directory.path().join("main/spare-parties.txt")).unwrap_or_default();
     let cursor = run_process(async {
-        let desk = TestDesk::open_funded(&ledger, directory.path()).await;
+        let mut desk = TestDesk::open_funded(&ledger, directory.path()).await;
+        // Open the desk as `seriatim desk` does, because that wraps its key service.
+        let guarded =
+            desk::Desk::open_unless_state_is_lost(ledger.client(), options(directory.path(), "main"), None).unwrap();
+        tokio::spawn(std::sync::Arc::clone(&guarded).run());
+        guarded.wait_until_started().await;
+        desk.switch_to(&guarded);
         let (opening, mut blocks) = (desk.get("balances").await, std::collections::BTreeSet::new());
         for number in 0..300 {
             desk.post_ok("parties", json!({ "name": format!("customer-{number}") })).await;
@@ -59,7 +64,7 @@ fn sign_ups_rarely_change_the_followed_parties_and_survive_a_restart() {
         opening
     });
     run_process(async {
-        let desk = TestDesk::open(&ledger, directory.path(), "first").await;
+        let desk = TestDesk::open(&ledger, directory.path(), "main").await;
         assert_eq!(desk.get("parties").await.as_array().unwrap().len(), 303);
         let listed = desk.get("settlements?party=last").await;
         assert_eq!(

@@ -144,6 +144,7 @@ fn no_view_shows_a_marker_or_a_payment_to_oneself() {
         for path in ["/blotter".to_owned(), format!("/settlements/{}", captured["position"].as_str().unwrap())] {
             views.push(fetch_ui_body(&desk, &path).await);
         }
+        assert!(views.last().unwrap().contains("captured 4.00 USD"));
         for view in views {
             assert!(!view.contains("MARKER") && !view.contains("\"code\""), "{view}");
         }

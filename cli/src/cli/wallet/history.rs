@@ -9,7 +9,7 @@ use client::{Client, Consistency, Consumed, Update, Watch};
 use futures::{StreamExt, stream};
 use ledger::transaction::ReceivedTransaction;
 use ledger::view::LiveOutput;
-use ledger::{AssetType, Command, Intent, OutcomeRecord, Party, Sequence, SettlementReference};
+use ledger::{AssetType, Command, EventKind, Intent, Leg, OutcomeRecord, Party, Sequence, SettlementReference};
 use proto::{Problem, ProblemKind};
 use serde_json::{Value, json};
 
@@ -24,6 +24,8 @@ pub(super) struct HistoryEntry {
     /// The settlement references in this transaction that involve the wallet's party, each paired with the party that
     /// owns the reference.
     references: Vec<(Party, SettlementReference)>,
+    /// Whether the transaction destroys supply, or is the issuer's payment to itself that gives a redemption its reference.
+    is_part_of_redemption: bool,
 }
 
 /// Reads the changes to a party's holdings up to the newest batch. Returns the number of the first retained batch, and
@@ -97,6 +99,7 @@ fn history_entries_in_batch(party: Party, update: &Update) -> Vec<HistoryEntry> 
             net_changes: net,
             counterparties_by_asset: BTreeMap::new(),
             references: Vec::new(),
+            is_part_of_redemption: false,
         })
     };
     update.records.iter().filter_map(entry_of).collect()
@@ -142,12 +145,14 @@ async fn with_counterparties(client: &Client, party: Party, change: HistoryEntry
             counterparties.entry(asset).or_default().insert(holder);
         }
     }
-    let for_party = change
-        .outcome_record
-        .events(&decoded_transaction)
-        .into_iter()
-        .filter(|event| event.parties().any(|participant| participant == party));
+    let (body, events) = (&decoded_transaction.transaction().body, change.outcome_record.events(&decoded_transaction));
+    let is_issuer_paying_itself = |leg: &Leg| [leg.payer, leg.receiver] == [leg.asset.issuer; 2];
+    let is_start = matches!(&events[..], [event] if event.kind == EventKind::Paid && event.legs.iter().all(is_issuer_paying_itself));
+    let destroys =
+        matches!(&body.intent, Intent::Movements(it) if it.supply.iter().any(|it| !it.quantity.is_positive()));
+    let for_party = events.into_iter().filter(|event| event.parties().any(|participant| participant == party));
     Ok(HistoryEntry {
+        is_part_of_redemption: destroys || (is_start && body.atomic.is_some()),
         counterparties_by_asset: counterparties,
         references: for_party.flat_map(|event| event.references).collect(),
         ..change
@@ -174,8 +179,12 @@ impl HistoryEntry {
             .iter()
             .map(|(party, reference)| format!("  {}", name_formatter.format_reference(party, reference)))
             .collect();
-        let note =
-            if net.values().all(|quantity| *quantity == 0) { "  (only locks, releases or regroups funds)" } else { "" };
+        let note = match (self.is_part_of_redemption, net.values().all(|quantity| *quantity == 0)) {
+            (true, true) => "  (starts a redemption)",
+            (true, false) => "  (redemption)",
+            (false, true) => "  (only locks, releases or regroups funds)",
+            (false, false) => "",
+        };
         format!(
             "{} at {}, {}{movements_text}{references_text}{note}",
             record.transaction,

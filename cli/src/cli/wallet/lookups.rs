@@ -10,6 +10,7 @@ use client::{
 };
 use json::receipts::ReceiptView;
 use ledger::EventKind;
+use ledger::books::hold::{net_legs_of_events, payment_leg_of_hold};
 use ledger::description::assets_of;
 use ledger::identifier::canonical_bytes;
 use ledger::transaction::ReceivedTransaction;
@@ -51,9 +52,9 @@ pub(super) async fn find_by_reference(
         }
         return Err(not_found.into());
     };
-    let status = match &event.terms {
-        Some(terms) => client.terms_status(terms, Consistency::Linearizable).await?.parts().0,
-        None => "settled",
+    let (status, ended_by) = match &event.terms {
+        Some(terms) => client.terms_status(terms, Consistency::Linearizable).await?.parts(),
+        None => ("settled", None),
     };
     if as_json {
         println!(
@@ -71,8 +72,26 @@ pub(super) async fn find_by_reference(
             history::format_log_time(head.log_time),
             if is_redemption { name_formatter.format_redemption(&event) } else { name_formatter.format_event(&event) }
         );
+        if let Some(capture) = ended_by.filter(|_| status == "settled" && payment_leg_of_hold(&event.legs).is_some()) {
+            print_capture(client, book, &capture).await?;
+        }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the result of a capture, if it differs from its hold.
+async fn print_capture(client: &Client, book: &AddressBook, capture: &TransactionId) -> anyhow::Result<()> {
+    let status = client.transaction(capture, Consistency::Linearizable, true).await?;
+    let Some(((record, _), body)) = status.sequenced.zip(status.body) else {
+        println!("That is the amount of the hold. The capture is pruned, and may have returned some of it.");
+        return Ok(());
+    };
+    if let Some(legs) = net_legs_of_events(&record.events(&ReceivedTransaction::decode(&body)?)) {
+        let names = NameFormatter::for_assets(client, book, legs.iter().map(|leg| leg.asset)).await?;
+        println!("That is the amount of the hold. Its capture has settled:");
+        legs.iter().for_each(|leg| println!("    {}", names.format_leg(leg)));
+    }
+    Ok(())
 }
 
 /// If the ledger has pruned old references, returns a warning that a seemingly unused reference may have been used

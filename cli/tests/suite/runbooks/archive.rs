@@ -114,6 +114,11 @@ async fn read_changes_across_pruning(runner: &RunbookRunner, early_lines: &str) 
     let (all, early) = (read("").await, parse_changes(early_lines));
     assert!(early.len() >= 4 && all.starts_with(&early), "{early:#?}\n{all:#?}");
     assert_eq!(read(" --offline").await, all);
+
+    // Another ledger must not accept the archive, although it has the same name.
+    let _other = runner.start_single_node('b', "--id 1 --initialize").await;
+    let mixed = runner.try_exec('b', "changes --archive backups/venue --key-file backup.key").await;
+    assert!(mixed.stdout.is_empty() && stderr_text(&mixed).contains("another ledger"), "{}", stderr_text(&mixed));
     assert_eq!(read(&format!(" --after {}", all[1]["cursor"].as_str().unwrap())).await, all[2..]);
     all
 }
@@ -126,13 +131,17 @@ async fn read_changes_across_restore(runner: &RunbookRunner, changes: &[Value]) 
         let line = format!("changes --after {}{options}", changes[index]["cursor"].as_str().unwrap());
         let output = runner.try_exec('d', &line).await;
         assert!(stderr_text(&output).contains("restored"), "{line}: {}", stderr_text(&output));
-        let printed = String::from_utf8(output.stdout).unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
         assert_eq!(
             (output.status.success(), !parse_changes(&printed).is_empty()),
             (is_accepted, is_accepted),
             "{line}"
         );
         assert!(!printed.contains("UNDONE"), "{printed}");
+        assert_eq!(
+            stderr_text(&output).contains("delete your lines after batch"),
+            index == undone && options == archive
+        );
     }
 }
 

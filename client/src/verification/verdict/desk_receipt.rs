@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
+use ledger::books::hold::hold_marker_leg;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{
     AssetType, EventKind, Intent, Leg, LogTime, Party, Sequence, SettlementEvent, SettlementReference, Terms,
@@ -364,7 +365,9 @@ impl DeskClaimChecker<'_> {
             };
             return Err(contradiction_error(path, claimed, &json!(signed)));
         }
-        if proved_decimals.is_none() {
+        if *asset == hold_marker_leg(asset.issuer).asset && claimed_decimals.is_none() {
+            // A hold's marker has no decimals, and is never shown.
+        } else if proved_decimals.is_none() {
             self.unverified_claims.add(format!("that {symbol} has {} decimals", claimed_decimals.unwrap_or_default()));
         } else if claimed_decimals.is_some() && self.file.decimals(self.settlement, asset).is_err() {
             self.unverified_claims

@@ -170,7 +170,12 @@ impl TransactionFormatter {
         Movements { inputs, references: _, outputs, supply, terms }: &Movements,
     ) -> Vec<String> {
         let mut lines: Vec<_> = terms.iter().map(|entry| self.describe_terms(entry.action, &entry.terms)).collect();
-        for change in supply {
+        // A capture issues the hold's marker, which nobody can spend.
+        let marker_legs = terms.iter().filter(|it| it.action == TermsAction::Settle);
+        let marker_legs: Vec<&Leg> =
+            marker_legs.flat_map(|it| &it.terms.legs[without_hold_marker_leg(&it.terms.legs).len()..]).collect();
+        let is_marker = |asset, quantity| marker_legs.iter().any(|leg| (leg.asset, leg.quantity) == (asset, quantity));
+        for change in supply.iter().filter(|change| !is_marker(change.asset, change.quantity)) {
             let verb = if change.quantity.is_positive() { "issue" } else { "redeem" };
             lines.push(format!(
                 "{verb} {}",
@@ -210,7 +215,7 @@ impl TransactionFormatter {
         for ((owner, asset), total) in balances {
             let total = total.to_string();
             let (verb, units) = total.strip_prefix('-').map_or(("rises", total.as_str()), |units| ("falls", units));
-            if units != "0" {
+            if units != "0" && !marker_legs.iter().any(|leg| (leg.receiver, leg.asset, "1") == (owner, asset, units)) {
                 lines.push(format!(
                     "the free balance of {} {verb} by {}",
                     self.0.format_party(&owner),

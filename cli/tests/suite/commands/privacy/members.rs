@@ -37,7 +37,7 @@ async fn the_change_feed_shows_only_what_its_credentials_permit() {
     std::fs::write(&passes, format!("\u{feff}{}\r\n", pass.unwrap().trim())).unwrap();
     let [alice, carol] = ["marked-alice", "carol"].map(|name| venue.key(name).party().address());
 
-    let own = run_as_role(&venue, None, &["changes", "--passes", &passes]).await.unwrap();
+    let own = run_as_role(&venue, None, &["changes", "--passes", &passes, "--party", &carol]).await.unwrap();
     assert_eq!(own.matches(&format!("\"party\":\"{carol}\",\"changes\"")).count(), 2, "{own}");
     assert!(venue.canaries().iter().all(|canary| !contains(own.as_bytes(), canary)), "{own}");
     for arguments in [&["changes"][..], &["changes", "--follow"], &["changes", "--passes", &passes, "--party", &alice]]
@@ -46,7 +46,7 @@ async fn the_change_feed_shows_only_what_its_credentials_permit() {
         assert!(refusal.contains("private") && !refusal.contains("MARK"), "{arguments:?}: {refusal}");
     }
     let all = run_as_role(&venue, Some(Role::Auditor), &["changes"]).await.unwrap();
-    assert!(all.contains("MARK-PAID") && all.contains(own.lines().next().unwrap()), "{all}");
+    assert!(all.contains("MARK-PAID") && all.contains(&carol), "{all}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

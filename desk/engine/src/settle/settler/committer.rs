@@ -124,7 +124,9 @@ impl WriteSteps for Commit<'_> {
         match (self.submit().await, self.action) {
             (Err(EngineError::Rejected(rejection)), LedgerAction::Capture(capture)) => {
                 let (proposals, visibility) = (&self.settler.proposals, self.caller.visibility());
-                return Err(Box::pin(proposals.explain_failed_capture(&visibility, &self.party, capture, rejection)).await);
+                return Err(
+                    Box::pin(proposals.explain_failed_capture(&visibility, &self.party, capture, rejection)).await
+                );
             }
             (result, _) => result?,
         }
