@@ -63,13 +63,13 @@ impl<'a> ArchivedEvents<'a> {
     pub async fn check_ledger(&self, contents: &ArchiveContents) -> Result<bool, Error> {
         let foreign =
             || Error::invalid_argument("the archive belongs to another ledger than the nodes: check --archive");
-        let Some((nodes, last)) = self.nodes.zip(contents.batches.last()) else {
-            // Nothing remains of a foreign archive once it is restricted to the nodes' history.
-            let is_discarded = contents.restores.last().is_some_and(|restore| restore.last_surviving_batch == 0);
-            return if self.nodes.is_some() && is_discarded { Err(foreign()) } else { Ok(true) };
-        };
+        let Some((nodes, last)) = self.nodes.zip(contents.batches.last()) else { return Ok(true) };
         let records = self.archive.read_batches_from(last).await?;
         let Some(BatchRecord { head, .. }) = records.iter().find(|it| it.head.batch == last) else { return Ok(false) };
+        // No transaction remains of a foreign archive once it is restricted to the nodes' history.
+        if head.size.get() == 0 && contents.restores.last().is_some_and(|it| it.last_surviving_batch >= last) {
+            return Err(foreign());
+        }
         let check = || async {
             let newest = nodes.client().position(Consistency::Linearizable).await?;
             let is_same_name = newest.cluster == head.cluster;

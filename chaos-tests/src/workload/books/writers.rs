@@ -66,10 +66,8 @@ impl WriteKind {
 
     /// The model of a write: the changes of the payer, the receiver and the third party, in multiples of its amount.
     const fn changes(self) -> [i128; 3] {
-        match self {
-            Self::PayMany | Self::CaptureWithFee | Self::DeskCaptureWithFee | Self::Transfer => [-2, 1, 1],
-            _ => [-1, 1, 0],
-        }
+        let pays_two = matches!(self, Self::PayMany | Self::CaptureWithFee | Self::DeskCaptureWithFee | Self::Transfer);
+        if pays_two { [-2, 1, 1] } else { [-1, 1, 0] }
     }
 }
 
