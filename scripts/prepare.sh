@@ -111,9 +111,9 @@ install_what_tests_use() {
         (apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
             cvc5 golang-go iproute2 iptables jq libxml2-utils nginx-light openssl postgresql procps prometheus python3-gevent python3-venv softhsm2 strace tmux xxd z3 "$@" >/dev/null) >&2 || true
     fi
-    # Debian 12 has no actionlint, and its rclone is too old to be an S3 server.
+    # Debian 12 has neither actionlint nor cargo-deny, and its rclone is too old to be an S3 server.
     local tool
-    for tool in actionlint rclone; do
+    for tool in actionlint cargo-deny rclone; do
         if [ ! -x "$cache_dir-$tool/bin/$tool" ] && command -v micromamba >/dev/null; then
             micromamba create --quiet --yes --prefix "$cache_dir-$tool" --channel conda-forge $tool >&2 || true
         fi
@@ -242,7 +242,7 @@ link_as_release() {
 
 # use_cargo_tool NAME [VERSION]: installs `cargo NAME` into the cache if it is missing
 use_cargo_tool() {
-    export PATH="$PATH:$cache_dir/tools/bin"
+    export PATH="$PATH:$cache_dir/tools/bin:$cache_dir-cargo-$1/bin"
     ! cargo "$1" --version >/dev/null 2>&1 || return 0
     say "Compiling cargo-$1, once on this machine; that takes some minutes"
     cargo install --locked --debug --root "$cache_dir/tools" "cargo-$1${2:+@$2}" || stop "install cargo-$1${2:+ $2 or later}, then run this again"

@@ -4,15 +4,19 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ci-${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
+  advisories:
+    uses: ./.github/workflows/advisories.yml
+
   check:
     strategy:
       fail-fast: false

@@ -13,7 +13,11 @@ env:
   SERIATIM_TAG: ${{ github.ref_name }}
 
 jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+
   build:
+    needs: ci
     strategy:
       matrix:
         include:
@@ -41,11 +45,9 @@ jobs:
           path: target/dist
           if-no-files-found: error
 
-  publish:
+  checksums:
     needs: build
     runs-on: ubuntu-24.04
-    permissions:
-      contents: write
     steps:
       - uses: actions/checkout@v5
         with:
@@ -55,8 +57,23 @@ jobs:
           path: target/dist
           merge-multiple: true
       - run: scripts/build-release target/dist checksums
-      - uses: softprops/action-gh-release@v2
+      - uses: actions/upload-artifact@v4
         with:
-          draft: true
-          files: target/dist/*
-          fail_on_unmatched_files: true
+          name: release
+          path: target/dist
+          if-no-files-found: error
+
+  # The only job with write access. It runs no action, and none of the repository's code.
+  publish:
+    needs: checksums
+    runs-on: ubuntu-24.04
+    permissions:
+      actions: read
+      contents: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+    steps:
+      - run: |
+          gh run download "$GITHUB_RUN_ID" --name release --dir dist
+          gh release create "$SERIATIM_TAG" --draft --verify-tag --title "$SERIATIM_TAG" --notes "" dist/*

@@ -36,12 +36,21 @@ fn the_ci_and_nightly_workflows_run_every_part_of_their_scripts_once() {
 }
 
 #[test]
-fn the_release_workflow_runs_every_part_of_the_release_script_and_no_other_command() {
+fn the_release_workflow_runs_every_part_of_the_release_script_and_then_publishes() {
     let workflow = read_repository_file(".github/workflows/release.yml");
     let commands: Vec<&str> = workflow.lines().filter_map(|line| Some(line.split_once(" run: ")?.1)).collect();
     let expected = ["${{ matrix.part }}", "checksums"].map(|part| format!("scripts/build-release target/dist {part}"));
-    assert_eq!(commands, expected);
+    assert_eq!(commands, [&expected[0], &expected[1], "|"], "the last command publishes the files");
     let built = workflow.lines().filter_map(|line| line.split_once("{part: ")?.1.split(',').next());
     assert_eq!(sorted_names(built.chain(["checksums"])), parts_of_script("scripts/build-release"));
     assert!(read_repository_file("scripts/ci.sh").contains("scripts/build-release \"$0\"\n"));
+}
+
+#[test]
+fn a_release_needs_ci_and_no_action_has_write_access() {
+    let workflow = read_repository_file(".github/workflows/release.yml");
+    let (earlier_jobs, publish) = workflow.split_once("\n  publish:\n").unwrap();
+    assert!(earlier_jobs.contains("  ci:\n    uses: ./.github/workflows/ci.yml\n\n  build:\n    needs: ci\n"));
+    assert!(earlier_jobs.contains("  checksums:\n    needs: build\n") && publish.contains("needs: checksums"));
+    assert!(!earlier_jobs.contains(": write") && !publish.contains("uses:"));
 }
