@@ -18,6 +18,7 @@ const ENDPOINTS_VARIABLE: &str = "SERIATIM_ENDPOINTS";
 /// The environment variable that contains the ledger's name. Quotes are not stripped from it, because they may be part
 /// of an existing ledger's name, which can never change.
 const CLUSTER_VARIABLE: &str = "SERIATIM_CLUSTER";
+const REVOCATION_LIST_VARIABLE: &str = "SERIATIM_TLS_CRL";
 
 /// Re-executes the binary with a normalised environment if any setting needs normalising. A multi-threaded process
 /// cannot safely change its own environment, and many modules read settings.
@@ -49,7 +50,10 @@ fn normalise_variables(original: &BTreeMap<OsString, OsString>) -> BTreeMap<OsSt
         };
         if raw_name == name || !original.contains_key(OsStr::new(name)) {
             normalised_variables.remove(raw_name);
-            normalised_variables.insert(name.into(), normalise_value(name, value).into());
+            // Compose files cannot omit a variable depending on another, so they pass an empty one.
+            if name != REVOCATION_LIST_VARIABLE || !value.is_empty() {
+                normalised_variables.insert(name.into(), normalise_value(name, value).into());
+            }
         }
     }
     normalised_variables

@@ -34,6 +34,7 @@ mod progress;
 pub(crate) mod proof_health;
 mod coverage;
 mod rates;
+mod members;
 mod streams;
 mod fair_queue;
 mod fair_semaphore;
@@ -155,6 +156,7 @@ struct ApiInner {
     oldest_unarchived_batch: seams::sync::Mutex<proof_health::OldestPendingBatchCache>,
     idempotency_keys: IdempotencyCache,
     rate_limiter: ClientRateLimiter,
+    member_loads: members::MemberLoads,
     fair_queue: FairQueue,
     client_job_permits: FairSemaphore,
     /// Limits the node to one backup at a time, because each backup retains a snapshot on disk.
@@ -194,6 +196,7 @@ impl Api {
             oldest_unarchived_batch: seams::sync::Mutex::default(),
             idempotency_keys: IdempotencyCache::default(),
             rate_limiter: ClientRateLimiter::new(gateway.client_rate),
+            member_loads: members::MemberLoads::default(),
             fair_queue: FairQueue::new(gateway),
             client_job_permits: FairSemaphore::new(CLIENT_JOBS_PER_CORE * service::resources::available_cores().get()),
             backup_permits: Arc::new(Semaphore::new(1)),
@@ -317,6 +320,20 @@ impl Api {
     }
 
     /// The rate limits of clients.
+    /// Returns the submitted load of the heaviest members, by certificate subject.
+    pub(crate) fn heaviest_members(&self) -> std::collections::BTreeMap<String, u64> {
+        self.0.member_loads.heaviest()
+    }
+
+    /// Counts a client's load, if the node admits only members. Otherwise, the public metrics name no client.
+    fn record_member_load(&self, client: Option<&RateLimitKey>, pieces: u32) {
+        if let Some(RateLimitKey::Certificate(subject)) = client
+            && self.channels().identity().is_some_and(tls::Identity::requires_client_certificate)
+        {
+            self.0.member_loads.record(subject, pieces);
+        }
+    }
+
     fn rate_limiter(&self) -> &ClientRateLimiter {
         &self.0.rate_limiter
     }

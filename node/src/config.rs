@@ -13,12 +13,11 @@ use ledger::protocol::Protocol;
 use serde::{Deserialize, Serialize};
 use service::resources;
 use service::settings::{
-    AddressList, ConfigFault, LogFormat, MemberList, check_range, deserialize_byte_count, loopback_address,
-    parse_byte_count, resolve_cluster_name, tls_files, trim_setting,
+    AddressList, ConfigFault, LogFormat, MemberList, TlsSettings, check_range, deserialize_byte_count,
+    loopback_address, parse_byte_count, resolve_cluster_name, trim_setting,
 };
 use state::FlushThresholds;
 use storage::KvOptions;
-use tls::Files;
 
 use crate::gateway::ClientRate;
 use crate::integrity::ScrubOptions;
@@ -87,6 +86,12 @@ service::settings! {
         /// PEM file with the private key of the TLS certificate
         #[arg(long, env = "SERIATIM_TLS_KEY", value_name = "FILE")]
         tls_key: PathBuf,
+        /// File with the CA's certificate revocation list, in PEM or DER form. Reloaded when the file changes
+        #[arg(long, env = "SERIATIM_TLS_CRL", value_name = "FILE")]
+        tls_crl: PathBuf,
+        /// Refuse callers that have no certificate of the CA, except for health probes and metrics [default: false]
+        #[arg(long, env = "SERIATIM_REQUIRE_CLIENT_CERTIFICATE", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+        require_client_certificate: bool,
         /// Maximum expected round-trip time between nodes, up to 500. Values above the default lengthen the heartbeat
         /// interval and election timeout proportionally [default: 100]
         #[arg(long, env = "SERIATIM_MAX_RTT_MS", value_name = "MILLISECONDS")]
@@ -209,6 +214,9 @@ service::settings! {
         /// PEM file with the private key of the TLS certificate
         #[arg(long, env = "SERIATIM_TLS_KEY", value_name = "FILE")]
         tls_key: PathBuf,
+        /// File with the CA's certificate revocation list, in PEM or DER form. Reloaded when the file changes
+        #[arg(long, env = "SERIATIM_TLS_CRL", value_name = "FILE")]
+        tls_crl: PathBuf,
         /// Maximum bundles validated concurrently. Above this limit, nodes are asked to retry later [default: 16]
         #[arg(long, env = "SERIATIM_CONCURRENT_BUNDLES_MAX", value_name = "COUNT")]
         concurrent_bundles_max: usize,
@@ -257,7 +265,7 @@ pub struct NodeConfig {
     /// The value of `--accept-lost`. If it is `key`, the node replaces a lost key file instead of refusing to start.
     pub accepted_data_loss: Option<String>,
     /// Certificate files; `None` leaves connections unsecured.
-    pub tls: Option<Files>,
+    pub tls: Option<TlsSettings>,
     /// The minimum election timeout. The actual timeout is randomised up to 1.23 times this value.
     pub election_timeout: Option<Duration>,
     /// The longest expected round trip between two nodes.
@@ -318,7 +326,7 @@ pub struct ValidatorConfig {
     /// start.
     pub accepted_data_loss: Option<String>,
     /// Certificate files; `None` leaves connections unsecured.
-    pub tls: Option<Files>,
+    pub tls: Option<TlsSettings>,
     /// The maximum number of bundles that are validated concurrently.
     pub concurrent_bundles_max: Option<usize>,
     /// Threads for parallel work; 0 means one per core.
@@ -357,7 +365,11 @@ impl TryFrom<NodeSettings> for NodeConfig {
             cluster: resolve_cluster_name(settings.cluster)?,
             key_file: settings.key_file.unwrap_or_else(|| data_dir.join("node.key")),
             accepted_data_loss: settings.accept_lost,
-            tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
+            tls: TlsSettings::combine(
+                [settings.tls_ca, settings.tls_certificate, settings.tls_key],
+                settings.tls_crl,
+                settings.require_client_certificate,
+            )?,
             data_dir,
             grpc_listen_address: listen,
             http_listen_address: settings.http_listen.unwrap_or_else(|| loopback_address(7480)),
@@ -501,7 +513,11 @@ impl TryFrom<ValidatorSettings> for ValidatorConfig {
             nodes: settings.nodes.unwrap_or_default(),
             key_file: settings.key_file.unwrap_or_else(|| PathBuf::from("data/validator.key")),
             accepted_data_loss: settings.accept_lost,
-            tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
+            tls: TlsSettings::combine(
+                [settings.tls_ca, settings.tls_certificate, settings.tls_key],
+                settings.tls_crl,
+                None,
+            )?,
             concurrent_bundles_max: settings.concurrent_bundles_max,
             compute_threads: settings.compute_threads.unwrap_or(0),
             artificial_delay_per_transaction: Duration::from_micros(settings.wait_per_transaction_us.unwrap_or(0)),

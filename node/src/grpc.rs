@@ -83,6 +83,11 @@ pub fn node_routes(api: &Api) -> anyhow::Result<Routes> {
     let metering_layer = MapRequestLayer::new(move |request: http::Request<_>| {
         request.map(|body| message_limits.meter_grpc_stream(body))
     });
+    let validator_lists = api.channels().validator_lists.clone();
+    let validator_list_layer = MapRequestLayer::new(move |request: http::Request<_>| {
+        validator_lists.record(&request);
+        request
+    });
     let admin = AdminServer::with_interceptor(admin::AdminService::new(api.clone()), require_operator);
     let own_ledger = LedgerIdentityInterceptor(api.clone());
     let mut routes = RoutesBuilder::default();
@@ -90,7 +95,7 @@ pub fn node_routes(api: &Api) -> anyhow::Result<Routes> {
         .add_service(InterceptedService::new(metering_layer.named_layer(ledger), own_ledger.clone()))
         .add_service(InterceptedService::new(metering_layer.named_layer(proofs), own_ledger.clone()))
         .add_service(InterceptedService::new(admin, own_ledger))
-        .add_service(InternalServer::grpc_service(Arc::new(api.clone())))
+        .add_service(validator_list_layer.named_layer(InternalServer::grpc_service(Arc::new(api.clone()))))
         .add_service(health)
         .add_service(reflection().build_v1()?)
         // Also serve `v1alpha` reflection, which the official Python and Java clients use.

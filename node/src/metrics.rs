@@ -1,7 +1,7 @@
 //! The metrics of nodes and validators, which are read from their components on each scrape.
 //!
-//! Every label has low cardinality. Label values identify only stages, reasons, tables, and the cluster's members,
-//! validators and provers.
+//! Every label has low cardinality. Label values identify only stages, reasons, tables, and the cluster's nodes,
+//! validators and provers, and the heaviest clients with a certificate.
 
 mod node;
 mod validator;

@@ -8,6 +8,7 @@ mod progress;
 mod refusal;
 mod server;
 mod transport;
+mod validator_lists;
 
 use std::time::Duration;
 

@@ -237,8 +237,9 @@ async fn back_up(arguments: BackupsRunArguments, lease_slot: &OnceLock<WriterLea
         accept_lost,
         http_listen,
         log_format,
-        endpoints,
+        mut endpoints,
     } = arguments;
+    endpoints.tls.state_dir.clone_from(&state_dir);
     let to_error = |fault: RepositoryFault| backup_error(fault.into(), repository_arguments.json);
     service::telemetry::init(if repository_arguments.json { LogFormat::Json } else { log_format });
     let access = endpoints.access()?;

@@ -22,8 +22,8 @@ use serde_json::json;
 use service::health::ProcessHealth;
 use service::http::HttpServer;
 use service::load_tls_identity;
-use service::settings::{AddressList, ConfigFault, LogFormat, tls_files};
-use tls::{Files, Role};
+use service::settings::{AddressList, ConfigFault, LogFormat, TlsSettings};
+use tls::Role;
 
 use super::endpoints::LOCAL_NODES;
 use super::role::{self, RoleArgs};
@@ -126,6 +126,9 @@ service::settings! {
         /// PEM file with the private key of the TLS certificate
         #[arg(long, env = "SERIATIM_TLS_KEY", value_name = "FILE")]
         tls_key: PathBuf,
+        /// File with the CA's certificate revocation list, in PEM or DER form. Reloaded when the file changes
+        #[arg(long, env = "SERIATIM_TLS_CRL", value_name = "FILE")]
+        tls_crl: PathBuf,
         /// Format of log lines [default: text]
         #[arg(long, env = "SERIATIM_LOG_FORMAT", value_name = "FORMAT")]
         log_format: LogFormat,
@@ -138,7 +141,7 @@ struct DeskConfig {
     endpoints: Vec<String>,
     trust_file: Option<PathBuf>,
     http_listen: SocketAddr,
-    tls: Option<Files>,
+    tls: Option<TlsSettings>,
     log_format: LogFormat,
     accepted_state_losses: Option<String>,
     locations: DeskLocations,
@@ -177,7 +180,11 @@ impl TryFrom<DeskSettings> for DeskConfig {
                 configured_endpoints
             },
             http_listen: settings.http_listen.unwrap_or((Ipv4Addr::LOCALHOST, DEFAULT_PORT).into()),
-            tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
+            tls: TlsSettings::combine(
+                [settings.tls_ca, settings.tls_certificate, settings.tls_key],
+                settings.tls_crl,
+                None,
+            )?,
             log_format: settings.log_format.unwrap_or_default(),
             locations: DeskLocations {
                 key_directory: settings.keys.clone(),
@@ -225,7 +232,7 @@ impl DeskArgs {
         let Some(config) = self.role.config::<DeskConfig>()? else { return Ok(ExitCode::SUCCESS) };
         role::init_telemetry("desk", config.log_format);
         let stop_signal = super::signals::wait_for_stop_request(self.role.attached);
-        let tls = load_tls_identity(config.tls.as_ref(), Role::Desk, config.http_listen)?;
+        let tls = load_tls_identity(config.tls.as_ref(), Role::Desk, config.http_listen, &config.options.data_dir)?;
         let mut client = Access { addresses: config.endpoints, tls: tls.clone() }
             .client()
             .contact(CONTACT_TIMEOUT)

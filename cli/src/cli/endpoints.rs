@@ -148,6 +148,12 @@ pub struct TlsArgs {
     /// PEM file with the private key of the TLS certificate
     #[arg(long, env = "SERIATIM_TLS_KEY", value_name = "FILE", global = true)]
     tls_key: Option<PathBuf>,
+    /// File with the CA's certificate revocation list. Servers whose certificates are on it are refused
+    #[arg(long, env = "SERIATIM_TLS_CRL", value_name = "FILE", global = true)]
+    tls_crl: Option<PathBuf>,
+    /// The directory in which a long-running command keeps its last good revocation list.
+    #[arg(skip)]
+    pub(crate) state_dir: Option<PathBuf>,
 }
 
 impl TlsArgs {
@@ -163,10 +169,17 @@ impl TlsArgs {
         };
         match &self.tls_ca {
             Some(authority) => {
-                Ok(Some(TlsIdentity::calling(TlsFiles { authority: authority.clone(), own: client_files })?))
+                let identity = TlsIdentity::calling(TlsFiles { authority: authority.clone(), own: client_files })?;
+                if let Some(file) = &self.tls_crl {
+                    identity.use_revocation_list(file.clone(), self.state_dir.clone())?;
+                }
+                Ok(Some(identity))
             }
             None if client_files.is_some() => {
                 anyhow::bail!("--tls-certificate needs --tls-ca, the certificate of the CA to trust")
+            }
+            None if self.tls_crl.is_some() => {
+                anyhow::bail!("--tls-crl needs --tls-ca, the certificate of the CA to trust")
             }
             None => Ok(None),
         }
@@ -207,7 +220,7 @@ impl Endpoints {
         if let Some(TlsFiles { authority, own: client_files }) = tls.filter(|_| !self.tls.is_enabled()) {
             let (tls_certificate, tls_key) =
                 client_files.map(|client_files| (client_files.certificate, client_files.key)).unzip();
-            self.tls = TlsArgs { tls_ca: Some(authority), tls_certificate, tls_key };
+            self.tls = TlsArgs { tls_ca: Some(authority), tls_certificate, tls_key, ..self.tls };
         }
         Self { ledger: Some(ClusterId::of_name(ledger)), ..self }
     }

@@ -226,3 +226,11 @@ fn format_latency(latency: &LatencyPercentiles) -> String {
         latency.p50, latency.p95, latency.p99, latency.max
     )
 }
+
+/// Asks the user whether to continue with `subject`. Any input other than yes declines.
+pub(super) fn confirm(subject: &str) -> std::io::Result<bool> {
+    eprint!("Continue with {subject}? [y/N] ");
+    let mut input = String::new();
+    std::io::stdin().read_line(&mut input)?;
+    Ok(["y", "yes"].iter().any(|yes| input.trim().eq_ignore_ascii_case(yes)))
+}

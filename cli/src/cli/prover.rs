@@ -78,7 +78,7 @@ impl ProverArgs {
         role::init_telemetry("prover", config.log_format);
         let stop_signal = super::signals::wait_for_stop_request(self.role.attached);
         let key = key::load_or_create_prover_key(&config)?;
-        let tls = load_tls_identity(config.tls.as_ref(), Role::Prover, config.http_listen)?;
+        let tls = load_tls_identity(config.tls.as_ref(), Role::Prover, config.http_listen, &config.data_dir)?;
         let addresses = config.node_addresses.as_slice().iter().map(|node| node.as_str().to_owned()).collect();
         let nodes = Access { addresses, tls: tls.clone() };
         let mut options =

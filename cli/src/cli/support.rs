@@ -100,7 +100,7 @@ impl SupportFiles {
 }
 
 pub(crate) async fn run(arguments: SupportArguments) -> anyhow::Result<ExitCode> {
-    let identity = arguments.endpoints.tls.anonymous_identity()?;
+    let identity = arguments.endpoints.tls.identity()?;
     let status = admin::status_json(&arguments.endpoints).await.map_err(|problem| anyhow!("{problem}"));
     let parts = collect_support_files(&arguments, status, identity.as_ref()).await;
     let (out, files) = (arguments.out.display(), parts.contents_by_file_name.len());

@@ -17,6 +17,7 @@ mod references;
 mod privacy;
 mod proofs;
 mod secured;
+mod admission;
 mod startup;
 mod support_bundle;
 mod swaps;

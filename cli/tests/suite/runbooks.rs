@@ -2,7 +2,7 @@
 
 use test_cluster::clients;
 
-mod runner;
+pub(crate) mod runner;
 mod load;
 mod pace;
 mod settling;

@@ -15,6 +15,32 @@ pub fn request_peer(extensions: &Extensions) -> Peer {
     connection_peer.or_else(|| extensions.get().copied()).unwrap_or(Peer::WithoutTls)
 }
 
+/// The paths that need no certificate on a server that requires one: health probes and metrics.
+const OPEN_PATHS: [&str; 6] = [
+    "/health/live",
+    "/health/startup",
+    "/health/ready",
+    "/health/conditions",
+    "/metrics",
+    "/grpc.health.v1.Health/Check",
+];
+
+/// Checks that a server admits the sender of a request. Every HTTP and gRPC server calls this before it routes a request.
+///
+/// # Errors
+/// If the server requires a certificate for `path`, and the caller has presented none.
+pub(crate) fn check_admitted(extensions: &Extensions, path: &str) -> Result<(), Problem> {
+    let connection = extensions.get::<Caller>().map(|caller| &caller.tls_identity);
+    let is_stranger =
+        connection.is_some_and(|it| it.is_certificate_required() && it.peer() == Peer::WithoutCertificate);
+    if is_stranger && !OPEN_PATHS.contains(&path) {
+        let message = "this ledger admits only members, and no client certificate was presented. Ask its operator for a \
+            certificate, and connect with it (--tls-certificate and --tls-key)";
+        return Err(Problem::new(ProblemKind::Unauthenticated, message));
+    }
+    Ok(())
+}
+
 /// Checks that `peer` may administer the cluster. Operators may, and so may nodes, because they forward admin calls to
 /// the leader. Without TLS, every peer may.
 ///

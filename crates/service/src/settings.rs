@@ -161,24 +161,43 @@ pub fn resolve_cluster_name(setting: Option<String>) -> Result<String, ConfigFau
     Ok(cluster)
 }
 
-/// Combines the CA, certificate and key settings. Returns `None` if none of them is set.
-///
-/// # Errors
-/// If only some of the three settings are set.
-pub fn tls_files(
-    ca: Option<PathBuf>,
-    certificate: Option<PathBuf>,
-    key: Option<PathBuf>,
-) -> Result<Option<Files>, ConfigFault> {
-    match (ca, certificate, key) {
-        (None, None, None) => Ok(None),
-        (Some(authority), Some(certificate), Some(key)) => {
-            Ok(Some(Files { authority, own: Some(OwnFiles { certificate, key }) }))
-        }
-        _ => {
-            let message = "--tls-ca, --tls-certificate and --tls-key must be used together: set all three, or none to leave \
-                 connections unsecured";
-            Err(ConfigFault::InvalidSettings(message.to_owned()))
-        }
+/// A process's TLS settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TlsSettings {
+    /// The CA, and the process's own certificate and key.
+    pub files: Files,
+    /// The file of the certificate revocation lists.
+    pub revocation_list: Option<PathBuf>,
+    /// Whether callers need a certificate for everything except health probes and metrics.
+    pub requires_client_certificate: bool,
+}
+
+impl TlsSettings {
+    /// Combines `--tls-ca`, `--tls-certificate` and `--tls-key` with the settings that need them. Returns `None` if none
+    /// is set.
+    ///
+    /// # Errors
+    /// If some settings are set, but not all three of those.
+    pub fn combine(
+        files: [Option<PathBuf>; 3],
+        revocation_list: Option<PathBuf>,
+        requires_client_certificate: Option<bool>,
+    ) -> Result<Option<Self>, ConfigFault> {
+        let requires_client_certificate = requires_client_certificate.unwrap_or_default();
+        let message = match files {
+            [Some(authority), Some(certificate), Some(key)] => {
+                let files = Files { authority, own: Some(OwnFiles { certificate, key }) };
+                return Ok(Some(Self { files, revocation_list, requires_client_certificate }));
+            }
+            [None, None, None] if revocation_list.is_none() && !requires_client_certificate => return Ok(None),
+            [None, None, None] => {
+                "--tls-crl and --require-client-certificate need TLS: also set --tls-ca, --tls-certificate and --tls-key"
+            }
+            _ => {
+                "--tls-ca, --tls-certificate and --tls-key must be used together: set all three, or none to leave \
+                 connections unsecured"
+            }
+        };
+        Err(ConfigFault::InvalidSettings(message.to_owned()))
     }
 }

@@ -12,6 +12,7 @@ use tokio_rustls::{Accept, TlsAcceptor};
 
 use crate::identity::{ApplicationProtocol, Identity};
 use crate::peer::PeerIdentityCell;
+use crate::revocation::{ListWatch, RevocableStream};
 
 /// An incoming connection, with or without TLS.
 #[derive(Debug)]
@@ -22,8 +23,8 @@ pub struct AcceptedStream {
 
 enum StreamState {
     Plain(TcpStream),
-    Handshaking(Box<Accept<TcpStream>>),
-    Secured(Box<TlsStream<TcpStream>>),
+    Handshaking(Box<(Accept<TcpStream>, ListWatch)>),
+    Secured(Box<RevocableStream<TlsStream<TcpStream>>>),
     /// The handshake failed: a certificate was refused, or the peer does not speak TLS.
     Failed,
 }
@@ -52,8 +53,8 @@ impl AcceptedStream {
     pub fn secured(stream: TcpStream, identity: &Identity, protocol: ApplicationProtocol) -> Option<Self> {
         let acceptor = TlsAcceptor::from(identity.server_config(protocol)?);
         Some(Self {
-            state: StreamState::Handshaking(Box::new(acceptor.accept(stream))),
-            peer: PeerIdentityCell::secured(),
+            state: StreamState::Handshaking(Box::new((acceptor.accept(stream), identity.watch_revocations()))),
+            peer: PeerIdentityCell::secured(identity.requires_client_certificate()),
         })
     }
 
@@ -65,11 +66,13 @@ impl AcceptedStream {
 
     /// Drives the handshake until it is complete.
     fn poll_handshake(&mut self, context: &mut Context<'_>) -> Poll<io::Result<&mut StreamState>> {
-        if let StreamState::Handshaking(accept) = &mut self.state {
+        if let StreamState::Handshaking(handshake) = &mut self.state {
+            let (accept, lists) = &mut **handshake;
             match ready!(Pin::new(accept).poll(context)) {
                 Ok(stream) => {
-                    self.peer.record_certificates(stream.get_ref().1.peer_certificates());
-                    self.state = StreamState::Secured(Box::new(stream));
+                    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+                    self.peer.record_certificates(Some(&chain));
+                    self.state = StreamState::Secured(Box::new(RevocableStream::new(stream, lists.clone(), chain)));
                 }
                 Err(fault) => {
                     tracing::debug!(%fault, "a connection was refused: the TLS handshake failed");

@@ -1,5 +1,7 @@
 //! The cluster's own CA and the certificates that it issues, as files in PEM form.
 
+mod members;
+
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -18,6 +20,8 @@ use webpki::EndEntityCert;
 
 use crate::files::{Files, OwnFiles};
 use crate::role::Role;
+
+pub use members::{KnownCertificate, REVOCATION_LIST_FILE};
 
 /// The file name of the CA's certificate within the CA directory.
 const CA_CERTIFICATE_FILE: &str = "ca.crt";
@@ -53,6 +57,9 @@ pub enum AuthorityFault {
         /// The error from the certificate library.
         source: rcgen::Error,
     },
+    /// A signing request, a certificate or the revocation list is unusable. The text gives the remedy.
+    #[error("{0}")]
+    Refused(String),
 }
 
 /// A certificate authority, with the key that issues certificates.

@@ -25,6 +25,7 @@ use crate::fault::{describe_role, format_time};
 use crate::identity::Identity;
 use crate::material::with_grpc_alpn;
 use crate::resolver::strip_brackets;
+use crate::revocation::{RevocableStream, is_revoked};
 use crate::role::Role;
 
 /// How long to wait for the server's first bytes after the handshake. If the server sends nothing in this time, it is
@@ -184,6 +185,12 @@ impl Connector {
         Ok(self.dial(host, port, DEFAULT_TIMEOUT).await?.0)
     }
 
+    /// Makes a connection fail once the server's certificate is revoked.
+    pub(crate) fn close_if_revoked(&self, stream: SecuredStream) -> RevocableStream<SecuredStream> {
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        RevocableStream::new(stream, self.identity.watch_revocations(), chain)
+    }
+
     pub(crate) async fn dial(
         &self,
         host: &str,
@@ -195,9 +202,10 @@ impl Connector {
         drop(timeout(limit / 2, self.identity.refresh_on_blocking_thread()).await);
         let (config, name) =
             (&with_grpc_alpn(&self.identity.client_config(self.should_verify_host_name)), &server_name(host)?);
-        let has_certificate = self.identity.role().is_some();
+        let has_certificate = self.identity.expires().is_some();
         let secure = |stream| async move {
-            let (mut stream, server_role) = handshake(config, name, (self.expected_role)(), stream).await?;
+            let (mut stream, server_role) =
+                handshake(config, name, (self.expected_role)(), &self.identity, stream).await?;
             if has_certificate && let Ok(Err(fault)) = timeout(FIRST_BYTE_TIMEOUT, stream.fill_buf()).await {
                 return Err(explain_failure(fault, host));
             }
@@ -222,7 +230,7 @@ impl Identity {
         verify_host_name: bool,
     ) -> Result<SecuredStream, ConnectFault> {
         let (config, name) = (self.client_config(verify_host_name), server_name(host)?);
-        let secure = |stream| handshake(&config, &name, ExpectedServerRole::ClusterServerOrDesk, stream);
+        let secure = |stream| handshake(&config, &name, ExpectedServerRole::ClusterServerOrDesk, self, stream);
         let ((stream, _), _) = dial(host, port, DEFAULT_TIMEOUT, secure).await?;
         Ok(stream)
     }
@@ -233,16 +241,22 @@ fn server_name(host: &str) -> Result<ServerName<'static>, ConnectFault> {
         .map_err(|source| ConnectFault::Name { host: host.to_owned(), source })
 }
 
-/// Performs the TLS handshake and checks the server's role. Returns the TLS stream and that role.
+/// Performs the TLS handshake and checks the server's certificate for revocation and for its role. Returns the TLS
+/// stream and that role.
 async fn handshake(
     config: &Arc<rustls::ClientConfig>,
     name: &ServerName<'static>,
     expected: ExpectedServerRole,
+    identity: &Identity,
     stream: TcpStream,
 ) -> Result<(SecuredStream, Option<Role>), ConnectFault> {
     let handshake_result = TlsConnector::from(Arc::clone(config)).connect(name.clone(), stream).await;
     let stream = handshake_result.map_err(|fault| explain_failure(fault, &name.to_str()))?;
     let certificates = stream.get_ref().1.peer_certificates();
+    if is_revoked(&identity.watch_revocations().borrow(), certificates.unwrap_or_default()) {
+        let message = "the server's certificate is revoked: issue a new one for it (`seriatim cert issue`)";
+        return Err(ConnectFault::Certificate(message.to_owned()));
+    }
     let found = certificates.and_then(<[_]>::first).and_then(Role::of_certificate);
     if !expected.is_satisfied_by(found) {
         return Err(ConnectFault::Role { found, expected: expected.to_string() });
@@ -301,6 +315,10 @@ fn explain_alert(reason: AlertDescription) -> String {
     match reason {
         AlertDescription::CertificateExpired => {
             "the server refuses the client certificate, which has expired: issue a new one (`seriatim cert issue`)"
+                .to_owned()
+        }
+        AlertDescription::CertificateRevoked => {
+            "the server refuses the client certificate, which is revoked: ask the ledger's operator for a new one"
                 .to_owned()
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {

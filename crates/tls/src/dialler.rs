@@ -122,7 +122,10 @@ impl Dialler {
         Box::pin(async move {
             let host = uri.host().ok_or_else(|| ConnectFault::NoHost(uri.clone()))?;
             let (stream, address) = match &self.tls {
-                Some(tls) => box_stream(tls.dial(host, uri.port_u16().unwrap_or(443), self.timeout).await?),
+                Some(tls) => {
+                    let (stream, address) = tls.dial(host, uri.port_u16().unwrap_or(443), self.timeout).await?;
+                    box_stream((tls.close_if_revoked(stream), address))
+                }
                 None => box_stream(dial(host, uri.port_u16().unwrap_or(80), self.timeout, |it| ready(Ok(it))).await?),
             };
             *self.last_dialled_address.lock() = Some(address);

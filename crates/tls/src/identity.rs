@@ -1,22 +1,25 @@
 //! A process's TLS certificates, which are loaded from files and reloaded when the files change.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::UnixTime;
 use rustls::{ClientConfig, ServerConfig};
 use seams::sync::{Mutex, RwLock};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::expiry::ChainExpiry;
 use crate::fault::{TlsFault, format_time};
 use crate::files::Files;
 use crate::material::{FileContents, TlsConfigs};
+use crate::revocation::{ListSource, ListWatch, RevocationLists, RevocationStatus};
 use crate::role::Role;
 
-/// How often the certificate files are checked for changes. A check takes only three short reads.
+/// How often the certificate files are checked for changes. A check takes only a few short reads.
 const CERTIFICATE_FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long before a certificate's expiry the warnings start. Two weeks leave enough time even if the operator is on
@@ -45,6 +48,11 @@ struct IdentityInner {
     reload_state: Mutex<CertificateReloadState>,
     reloads_succeeded: AtomicU64,
     reloads_failed: AtomicU64,
+    list_source: Mutex<Option<ListSource>>,
+    /// The source's latest problem. It is kept apart, so that a hung disk does not block health checks.
+    list_problem: Mutex<Option<String>>,
+    lists: watch::Sender<Option<RevocationLists>>,
+    requires_client_certificate: AtomicBool,
 }
 
 /// The result of the last check of the certificate files for changes.
@@ -86,7 +94,8 @@ impl Identity {
 
     fn load(files: Files, server_role: Option<Role>) -> Result<Self, TlsFault> {
         let active_contents = FileContents::read(&files)?;
-        let configs = Arc::new(TlsConfigs::build(&active_contents, &files, server_role)?);
+        let lists = watch::Sender::new(None);
+        let configs = Arc::new(TlsConfigs::build(&active_contents, &files, server_role, &lists.subscribe())?);
         let last_check = Mutex::new(CertificateReloadState { active_contents, last_failure: None });
         let (reloads_succeeded, reloads_failed) = (AtomicU64::new(0), AtomicU64::new(0));
         Ok(Self(Arc::new(IdentityInner {
@@ -96,7 +105,68 @@ impl Identity {
             reload_state: last_check,
             reloads_succeeded,
             reloads_failed,
+            list_source: Mutex::default(),
+            list_problem: Mutex::default(),
+            lists,
+            requires_client_certificate: AtomicBool::new(false),
         })))
+    }
+
+    /// Refuses the peers that the lists in `file` revoke, and keeps a copy of the last good lists in `copy_directory`.
+    /// Call this before the first connection.
+    ///
+    /// # Errors
+    /// If neither the file nor the copy has a valid list.
+    #[doc(hidden)]
+    pub fn use_revocation_list(&self, file: PathBuf, copy_directory: Option<PathBuf>) -> std::io::Result<()> {
+        *self.0.list_source.lock() = Some(ListSource::new(file, copy_directory));
+        self.refresh_revocation_lists();
+        let Some(status) = self.revocation_status().filter(|it| it.lists.lists().next().is_none()) else {
+            return Ok(());
+        };
+        Err(std::io::Error::other(format!(
+            "{}, and this process has no earlier copy. Install the CA's current list, because revoked certificates would \
+             otherwise be accepted (docs/operating/security.md)",
+            status.problem.unwrap_or_default()
+        )))
+    }
+
+    /// Returns the revocation lists in use, or `None` if none is configured.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revocation_status(&self) -> Option<RevocationStatus> {
+        let lists = self.0.lists.borrow().clone()?;
+        Some(RevocationStatus::new(lists, self.0.list_problem.lock().clone(), &self.configs().own_chain))
+    }
+
+    /// Marks incoming connections so that their server refuses callers without a certificate.
+    #[doc(hidden)]
+    pub fn require_client_certificate(&self) {
+        self.0.requires_client_certificate.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether [`Self::require_client_certificate`] has been called.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn requires_client_certificate(&self) -> bool {
+        self.0.requires_client_certificate.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn watch_revocations(&self) -> ListWatch {
+        self.0.lists.subscribe()
+    }
+
+    fn refresh_revocation_lists(&self) {
+        let Some(source) = &mut *self.0.list_source.lock() else { return };
+        let active = self.0.lists.borrow().clone();
+        let Some(lists) = source.reload(&active.clone().unwrap_or_default(), &self.configs().list_signers) else {
+            return;
+        };
+        *self.0.list_problem.lock() = source.problem();
+        if active.is_none_or(|active| active.id() != lists.id()) {
+            tracing::info!(list = lists.id(), revoked = lists.revoked_count(), "a revocation list is in use");
+            self.0.lists.send_replace(Some(lists));
+        }
     }
 
     /// The role in this process's certificate.
@@ -132,6 +202,12 @@ impl Identity {
     /// # Errors
     /// If the new files are unusable and that has not been reported yet.
     pub fn refresh(&self) -> Result<(), TlsFault> {
+        let result = self.refresh_certificates();
+        self.refresh_revocation_lists();
+        result
+    }
+
+    fn refresh_certificates(&self) -> Result<(), TlsFault> {
         let mut last_check = self.0.reload_state.lock();
         let contents = match FileContents::read(&self.0.files) {
             Ok(contents) => contents,
@@ -147,7 +223,7 @@ impl Identity {
             last_check.last_failure = None;
             return Ok(());
         }
-        match TlsConfigs::build(&contents, &self.0.files, self.0.server_role) {
+        match TlsConfigs::build(&contents, &self.0.files, self.0.server_role, &self.watch_revocations()) {
             Ok(configs) => {
                 let until = configs.chain_expiry.as_ref().map(|expiry| format_time(expiry.expires_at));
                 *self.0.configs.write() = Arc::new(configs);

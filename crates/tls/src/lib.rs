@@ -12,9 +12,10 @@
 //! 1. Only TLS 1.3. Sessions are never resumed, so every connection presents its certificates.
 //! 2. A certificate's [`Role`], a URI in it, decides what its owner may do. Its host names do not.
 //! 3. New files replace the old ones together or not at all: if any is unusable, the old ones stay in use.
+//! 4. With a revocation list, no connection to or from a revoked peer opens or stays open.
 //!
-//! Deliberately absent: which role may call what (crate `node`), revocation lists (short-lived certificates and a new
-//! CA replace them), and anything about the ledger.
+//! Deliberately absent: which role may call what (crate `node`), downloading revocation lists, and anything about the
+//! ledger.
 
 #![warn(clippy::missing_errors_doc)]
 
@@ -24,6 +25,7 @@ mod files;
 mod identity;
 mod material;
 mod expiry;
+mod revocation;
 mod peer;
 mod accepted;
 mod resolver;
@@ -34,7 +36,8 @@ mod key_file;
 
 pub use accepted::AcceptedStream;
 pub use authority::{
-    Authority, AuthorityFault, IssuedCertificate, LOOPBACK_NAMES, default_subject, is_valid_for_names,
+    Authority, AuthorityFault, IssuedCertificate, KnownCertificate, LOOPBACK_NAMES, REVOCATION_LIST_FILE,
+    default_subject, is_valid_for_names,
 };
 pub use connector::{ConnectFault, Connector, ExpectedServerRole, SecuredStream, find_connect_fault};
 pub use dialler::{Dialler, connect_plain};
@@ -46,6 +49,7 @@ pub use peer::{Peer, PeerIdentityCell};
 pub use resolver::{
     lookup_problems, prefetch, resolve, time_spent_in_first_lookup, timeout_excluding_lookup, with_lookup_problem,
 };
+pub use revocation::{RevocationLists, RevocationStatus};
 pub use role::{Role, RoleSyntax};
 
 /// The name of [`AcceptedStream`] in release 0.1.0.

@@ -22,6 +22,7 @@ use crate::expiry::ChainExpiry;
 use crate::fault::{TlsFault, format_time};
 use crate::files::{Files, OwnFiles};
 use crate::key_file::fix_or_report_insecure_permissions;
+use crate::revocation::{ListWatch, RevocationCheckingVerifier};
 use crate::role::Role;
 
 /// The end of the year 9999 in Unix seconds: no certificate is valid beyond it.
@@ -41,6 +42,10 @@ pub(crate) struct FileContents {
 pub(crate) struct TlsConfigs {
     /// The role in this process's certificate.
     pub(crate) role: Option<Role>,
+    /// This process's certificate and its intermediate certificates.
+    pub(crate) own_chain: Vec<CertificateDer<'static>>,
+    /// The certificates that may sign a revocation list: the trusted CAs, and this process's intermediate CAs.
+    pub(crate) list_signers: Vec<CertificateDer<'static>>,
     /// The expiry of this process's certificate chain, or `None` if it has no certificate.
     pub(crate) chain_expiry: Option<ChainExpiry>,
     /// The client configuration that also verifies the server's host name.
@@ -68,7 +73,7 @@ impl FileContents {
 }
 
 /// Reads a PEM file. Text outside the PEM sections may be in any encoding.
-fn read_pem_file(path: &Path) -> Result<Vec<u8>, TlsFault> {
+pub(crate) fn read_pem_file(path: &Path) -> Result<Vec<u8>, TlsFault> {
     let bytes =
         seams::files::read_text(path).map(String::into_bytes).or_else(|_no_text| seams::files::read_limited(path));
     bytes.map_err(|source| TlsFault::File { path: path.to_owned(), source })
@@ -86,15 +91,23 @@ impl TlsConfigs {
     /// Validates the files' contents and builds the configurations. `server_role` is the role that a server's
     /// certificate must have.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
-    pub(crate) fn build(contents: &FileContents, files: &Files, server_role: Option<Role>) -> Result<Self, TlsFault> {
+    pub(crate) fn build(
+        contents: &FileContents,
+        files: &Files,
+        server_role: Option<Role>,
+        lists: &ListWatch,
+    ) -> Result<Self, TlsFault> {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let roots = Arc::new(parse_roots(&contents.ca_certificates, &files.authority)?);
+        let authorities = parse_certificates(&contents.ca_certificates, &files.authority)?;
         let Some((own_files, (certificate, key))) = files.own.as_ref().zip(contents.certificate_and_key.as_ref())
         else {
             let (by_name, by_role) = client_configs(&provider, &roots, None)
                 .map_err(|error| unusable_certificate_fault(&files.authority, &error))?;
             return Ok(Self {
                 role: None,
+                own_chain: Vec::new(),
+                list_signers: authorities,
                 chain_expiry: None,
                 client_with_host_check: by_name,
                 client_without_host_check: by_role,
@@ -110,7 +123,6 @@ impl TlsConfigs {
             algorithms: &provider.signature_verification_algorithms,
         };
         let leaf_expiry = verifier.verify_and_read_expiry(own_files, &files.authority, server_role.is_some())?;
-        let authorities = parse_certificates(&contents.ca_certificates, &files.authority)?;
         let expires =
             ChainExpiry::from_chain(leaf_expiry, chain.get(1..).unwrap_or_default(), &authorities, |roots, at| {
                 OwnCertificateVerifier { roots, ..verifier }.verify(at, KeyUsage::client_auth()).is_ok()
@@ -128,11 +140,13 @@ impl TlsConfigs {
         let chain_and_key = (chain, key);
         let (by_name, by_role) = client_configs(&provider, &roots, Some(&chain_and_key)).map_err(to_fault)?;
         let servers = ServerConfigs {
-            grpc: server_config(&provider, &roots, &chain_and_key, ALPN_GRPC).map_err(to_fault)?,
-            http: server_config(&provider, &roots, &chain_and_key, ALPN_HTTP).map_err(to_fault)?,
+            grpc: server_config(&provider, &roots, &chain_and_key, lists, ALPN_GRPC).map_err(to_fault)?,
+            http: server_config(&provider, &roots, &chain_and_key, lists, ALPN_HTTP).map_err(to_fault)?,
         };
         Ok(Self {
             role,
+            list_signers: authorities.into_iter().chain(chain_and_key.0.iter().skip(1).cloned()).collect(),
+            own_chain: chain_and_key.0,
             chain_expiry: Some(expires),
             client_with_host_check: by_name,
             client_without_host_check: by_role,
@@ -147,7 +161,7 @@ fn unusable_certificate_fault(path: &Path, error: &Error) -> TlsFault {
     TlsFault::Unusable { path: path.to_owned(), why: error.to_string() }
 }
 
-fn parse_certificates(text: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFault> {
+pub(crate) fn parse_certificates(text: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFault> {
     let no_certificate = || TlsFault::NoCertificate { path: path.to_owned() };
     let parsed: Vec<_> =
         CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>().map_err(|_syntax| no_certificate())?;
@@ -247,6 +261,7 @@ fn server_config(
     provider: &Arc<CryptoProvider>,
     roots: &Arc<RootCertStore>,
     (chain, key): &ChainAndKey,
+    lists: &ListWatch,
     protocol: &[u8],
 ) -> Result<Arc<ServerConfig>, Error> {
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider))
@@ -255,7 +270,7 @@ fn server_config(
         .map_err(|error| Error::General(error.to_string()))?;
     let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(Arc::new(RevocationCheckingVerifier(verifier, lists.clone())))
         .with_single_cert(chain.clone(), key.clone_key())?;
     config.alpn_protocols = vec![protocol.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});

@@ -39,7 +39,8 @@ pub struct PeerIdentityCell(PeerIdentityCellState);
 #[derive(Debug, Clone)]
 enum PeerIdentityCellState {
     Plain,
-    Secured(Arc<OnceLock<PeerCredentials>>),
+    /// The flag says whether the server admits only peers with a certificate.
+    Secured(Arc<OnceLock<PeerCredentials>>, bool),
 }
 
 /// The credentials that the peer presented in the handshake.
@@ -54,13 +55,19 @@ impl PeerIdentityCell {
         Self(PeerIdentityCellState::Plain)
     }
 
-    pub(crate) fn secured() -> Self {
-        Self(PeerIdentityCellState::Secured(Arc::new(OnceLock::new())))
+    pub(crate) fn secured(requires_certificate: bool) -> Self {
+        Self(PeerIdentityCellState::Secured(Arc::new(OnceLock::new()), requires_certificate))
+    }
+
+    /// Returns whether the server admits only peers that have presented a certificate.
+    #[must_use]
+    pub const fn is_certificate_required(&self) -> bool {
+        matches!(self.0, PeerIdentityCellState::Secured(_, true))
     }
 
     /// Stores the peer's role and subject, taken from the first certificate that the peer presented in the handshake.
     pub(crate) fn record_certificates(&self, certificates: Option<&[CertificateDer<'_>]>) {
-        if let PeerIdentityCellState::Secured(slot) = &self.0 {
+        if let PeerIdentityCellState::Secured(slot, _) = &self.0 {
             let subject = certificates.and_then(<[_]>::first).and_then(subject_of);
             // Ignore the result: a connection has only one handshake, so the credentials cannot have been set before.
             let _already_set = slot.set(PeerCredentials { peer: Peer::from_certificates(certificates), subject });
@@ -72,7 +79,7 @@ impl PeerIdentityCell {
     pub fn peer(&self) -> Peer {
         match &self.0 {
             PeerIdentityCellState::Plain => Peer::WithoutTls,
-            PeerIdentityCellState::Secured(slot) => {
+            PeerIdentityCellState::Secured(slot, _) => {
                 slot.get().map_or(Peer::WithoutCertificate, |credentials| credentials.peer)
             }
         }
@@ -84,13 +91,13 @@ impl PeerIdentityCell {
     pub fn subject(&self) -> Option<Arc<str>> {
         match &self.0 {
             PeerIdentityCellState::Plain => None,
-            PeerIdentityCellState::Secured(slot) => slot.get()?.subject.clone(),
+            PeerIdentityCellState::Secured(slot, _) => slot.get()?.subject.clone(),
         }
     }
 }
 
 /// Returns a certificate's subject as text. Does not verify the certificate's signature.
-fn subject_of(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
+pub(crate) fn subject_of(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
     let subject = certificate.subject();
     // Fall back to hexadecimal if the subject cannot be parsed, so that different subjects remain distinguishable.

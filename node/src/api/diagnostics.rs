@@ -143,11 +143,12 @@ impl Api {
 
     /// Returns this node's health in machine-readable form.
     pub(super) fn health_details(&self) -> wire::HealthDetails {
-        health_details(&self.health_monitor().report(), self.channels().identity())
+        let details = health_details(&self.health_monitor().report(), self.channels().identity());
+        wire::HealthDetails { validator_lists: self.channels().validator_lists.to_wire(), ..details }
     }
 }
 
-/// Builds the wire message with a process's active health conditions and the expiry time of its TLS certificate.
+/// Builds the wire message with a process's active health conditions and its TLS state.
 #[must_use]
 pub fn health_details(report: &HealthReport, identity: Option<&tls::Identity>) -> wire::HealthDetails {
     let conditions = report
@@ -158,6 +159,9 @@ pub fn health_details(report: &HealthReport, identity: Option<&tls::Identity>) -
         conditions: conditions.collect(),
         certificate_expires_ms: expires
             .map(|at| duration_to_millis(at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())),
+        revocation_list: identity.and_then(tls::Identity::revocation_status).map(|status| status.lists.id()),
+        requires_client_certificate: identity.is_some_and(tls::Identity::requires_client_certificate),
+        validator_lists: Vec::new(),
     }
 }
 

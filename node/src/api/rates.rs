@@ -93,7 +93,7 @@ fn truncate_to_network_prefix(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Whether a client is identified by certificate or by address. This is the only client label in the metrics.
+/// Whether a client is identified by certificate or by address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClientKind {
     Certificate,

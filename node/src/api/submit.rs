@@ -90,6 +90,7 @@ impl Api {
         client: Option<&RateLimitKey>,
         slot: &SubmitRequestPart,
     ) -> Result<AdmissionPermits, Problem> {
+        self.record_member_load(client, slot.permits_needed());
         self.rate_limiter().try_consume(client, slot.permits_needed())?;
         self.fair_queue().acquire_for_unary_request(client, slot).await
     }
@@ -101,6 +102,7 @@ impl Api {
         slot: &SubmitRequestPart,
         kind: ClientActivity,
     ) -> BoxFuture<'static, Result<AdmissionPermits, Problem>> {
+        self.record_member_load(client, slot.permits_needed());
         let rate_limit_wait = self.rate_limiter().consume_or_wait(client, slot.permits_needed(), slot.deadline);
         let permits = self.fair_queue().acquire(client, slot, kind);
         async move {

@@ -31,6 +31,7 @@ pub(super) struct NodeMetrics {
     /// available.
     fair_queue_backlog_and_refusal_count: (u64, u64),
     rate_limit_metrics: RateLimitMetrics,
+    heaviest_members: std::collections::BTreeMap<String, u64>,
     integrity: wire::IntegrityStatus,
     reported_backup_timestamp: Duration,
     replica_metrics: Option<ReplicaMetrics>,
@@ -76,6 +77,7 @@ impl NodeMetrics {
             incomplete_message_bytes: to_metric_value(api.message_limits().buffered_bytes()),
             fair_queue_backlog_and_refusal_count: api.fair_queue_backlog_and_refusal_count(),
             rate_limit_metrics: api.rate_limit_metrics(),
+            heaviest_members: api.heaviest_members(),
             integrity: api.integrity_tracker().map(IntegrityTracker::status).unwrap_or_default(),
             reported_backup_timestamp: Duration::from_millis(
                 api.backup_report().map_or(0, |report| report.complete_until_ms),
@@ -175,6 +177,10 @@ impl NodeMetrics {
         writer.gauge("rate_clients", help, to_metric_value(clients))?;
         let help = "Submissions refused by the rate limit, by how the client is identified";
         writer.counters("rate_limited_submissions", help, &labelled_series("client", refused, |count| count))?;
+        let help = "Transactions offered by the ten heaviest members of the last two minutes, counted as for the rate \
+            limit (only with --require-client-certificate)";
+        let members = self.heaviest_members.iter().map(|(subject, total)| (vec![("member", subject.clone())], *total));
+        writer.counters("member_transactions", help, &members.collect::<Vec<_>>())?;
         let help = "Stream admissions delayed by the rate limit, by how the client is identified";
         writer.counters("rate_delayed_turns", help, &labelled_series("client", delayed, |count| count))
     }

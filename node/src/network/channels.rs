@@ -78,6 +78,7 @@ pub struct Channels {
     identity: Option<Identity>,
     connect_attempts: Arc<Mutex<ConnectAttempts>>,
     pub(crate) link_activity: LinkActivity,
+    pub(crate) validator_lists: super::validator_lists::ValidatorLists,
 }
 
 #[derive(Debug, Default)]

@@ -70,6 +70,9 @@ impl GrpcTransport {
         let is_large = class == TrafficClass::Bulk || body.len() > SMALL_CALL_BYTES_MAX;
         let mut request = Request::new(new_internal_message(method, body));
         trace.name_in(request.metadata_mut().as_mut());
+        if method == Method::AnnounceValidator {
+            super::validator_lists::ValidatorLists::add_header(self.channels.identity(), request.metadata_mut());
+        }
         let response = if class == TrafficClass::Control {
             timeout_at(deadline, new_internal_client(connection.channel.clone()).call(request))
                 .await

@@ -164,7 +164,12 @@ impl NodeResources {
         refuse_unfinished_restore(&config.data_dir)?;
         let fresh = is_unused_data_dir(&config.data_dir)?;
         let key = load_or_create_node_key(&config)?;
-        let identity = load_tls_identity(config.tls.as_ref(), Role::Node(config.id), config.grpc_listen_address)?;
+        let identity = load_tls_identity(
+            config.tls.as_ref(),
+            Role::Node(config.id),
+            config.grpc_listen_address,
+            &config.data_dir,
+        )?;
         let listeners = Listeners::bind(config.grpc_listen_address, config.http_listen_address).await?;
         let (grpc_address, http_address) = listeners.grpc_and_http_addresses()?;
         let cluster = ClusterId::of_name(&config.cluster);
@@ -296,7 +301,7 @@ impl NodeResources {
             log: runtime.log.clone(),
             key_file: Some(config.key_file.clone()).filter(|path| path.is_file() || !path.exists()),
             public_key: self.signing_key.party(),
-            tls_files: config.tls.clone(),
+            tls_files: config.tls.as_ref().map(|tls| tls.files.clone()),
         };
         self.integrity.watch_startup_files(files, Arc::clone(&self.compute));
         api.track_formation(&replica);

@@ -41,8 +41,11 @@ impl RunningValidator {
         let key = key_file.open(|| key_file.is_in_inventory())?;
         key_file.add_to_inventory();
         let tasks = TaskGroup::new();
+        let key_directory = config.key_file.parent().unwrap_or(&config.key_file);
         let tls = tasks
-            .scope(async { load_tls_identity(config.tls.as_ref(), Role::Validator, config.grpc_listen_address) })
+            .scope(async {
+                load_tls_identity(config.tls.as_ref(), Role::Validator, config.grpc_listen_address, key_directory)
+            })
             .await?;
         let listeners = Listeners::bind(config.grpc_listen_address, config.http_listen_address).await?;
         let (grpc_address, http_address) = listeners.grpc_and_http_addresses()?;

@@ -229,7 +229,7 @@ async fn a_process_with_another_roles_certificate_does_not_start() {
             "belongs to a validator, but this process is node 2",
         ),
     ] {
-        config.tls = Some(files);
+        config.tls.as_mut().unwrap().files = files;
         let refused = RunningNode::start(config.clone()).await.unwrap_err();
         assert!(format!("{refused:#}").contains(advice), "{refused:#}");
     }

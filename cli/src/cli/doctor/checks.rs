@@ -1,6 +1,7 @@
 //! The checks of `seriatim doctor`. Each check evaluates previously collected cluster state, and makes no network
 //! requests.
 
+mod admission;
 mod backups;
 mod deployment;
 mod provers;
@@ -63,6 +64,8 @@ pub(super) struct CheckInputs<'a> {
     pub(super) offline_backup_key_file: Option<&'a Path>,
     /// The prover and validator key files that a restore would use, with their public keys.
     pub(super) recovery_keys: &'a [(PathBuf, Party)],
+    /// The id of the revocation list in the deployment's directory.
+    pub(super) deployed_revocation_list: Option<&'a str>,
     pub(super) now: SystemTime,
 }
 
@@ -111,7 +114,7 @@ impl Check {
 
     pub(super) fn run(self, inputs: &CheckInputs<'_>) -> CheckResult {
         let mut outcome = match self {
-            Self::Tls => check_tls(inputs.cluster_state),
+            Self::Tls => check_tls(inputs),
             Self::StolenKey => check_stolen_key_tolerance(inputs.cluster_state),
             Self::Certificates => check_certificates(inputs),
             Self::Backup => backups::check_backup(inputs),
@@ -132,7 +135,7 @@ impl Check {
     /// already detects that problem by itself, to avoid a duplicate finding.
     fn for_health_condition(name: &str) -> Option<Self> {
         match name {
-            "certificate_expiring" | "certificate_expired" | "archive_gap" => None,
+            "certificate_expiring" | "certificate_expired" | "revocation_list" | "archive_gap" => None,
             "archive_overdue" => Some(Self::Archive),
             // `proof_refuted` is deliberately omitted here, so that `--accept attestation` cannot hide a refuted proof.
             "proof_overdue" | "proof_gap" | "proof_inconclusive" | "pruning_held_back" => Some(Self::Attestation),
@@ -164,11 +167,13 @@ fn condition_remedy(name: &str) -> String {
     format!("follow the remedy for `{}` in docs/operating/health.md", client::visible_text(name))
 }
 
-fn check_tls(state: &ClusterState) -> CheckResult {
+fn check_tls(inputs: &CheckInputs<'_>) -> CheckResult {
     let is_secured = |status: &wire::NodeStatus| certificate_expiry(status.health_details.as_ref()).is_some();
     // If any node uses TLS, the whole cluster does, because TLS and plaintext nodes cannot communicate.
-    if state.statuses().any(is_secured) {
-        return CheckResult::new("every connection uses TLS");
+    if inputs.cluster_state.statuses().any(is_secured) {
+        let mut outcome = CheckResult::new("every connection uses TLS");
+        admission::add_advice(inputs, &mut outcome);
+        return outcome;
     }
     let mut outcome = CheckResult::new("connections are not secured");
     outcome.add_finding(

@@ -22,6 +22,9 @@ fn health(conditions: &[&str], days_left: Option<u64>) -> Option<wire::HealthDet
     Some(wire::HealthDetails {
         conditions: conditions.iter().map(condition).collect(),
         certificate_expires_ms: days_left.map(|days| NOW_MS + days * DAY_MS),
+        revocation_list: Some("1-aa".to_owned()),
+        requires_client_certificate: true,
+        validator_lists: Vec::new(),
     })
 }
 
@@ -108,6 +111,7 @@ fn evidence(state: &ClusterState) -> CheckInputs<'_> {
         repository_inspection: &RepositoryInspection::Inaccessible,
         deployment: None,
         offline_backup_key_file: None,
+        deployed_revocation_list: None,
         recovery_keys: &[],
         now,
     }
@@ -295,6 +299,27 @@ fn the_offline_key_passes_only_if_it_was_read_and_opens_the_repository() {
             Checklist::evaluate(&CheckInputs { offline_backup_key_file: offline_key, ..evidence(&state) }, &[]);
         assert_eq!(checklist.failed_checks().join(" "), expected, "{}", checklist.text());
     }
+}
+
+#[test]
+fn open_admission_and_differing_revocation_lists_are_only_advice() {
+    let advice = |change: fn(&mut wire::HealthDetails)| {
+        let mut state = hardened_cluster();
+        change(second_node_mut(&mut state).health_details.as_mut().unwrap());
+        let checklist = checklist(&state, &[], &[]);
+        assert!(checklist.failed_checks().is_empty(), "{}", checklist.text());
+        checklist.text()
+    };
+    assert!(advice(|_| {}).contains("with revocation list 1-aa"));
+    assert!(
+        advice(|it| it.requires_client_certificate = false).contains("without a certificate are admitted by node 2")
+    );
+    assert!(advice(|it| it.revocation_list = None).contains("lists differ: none (node 2); 1-aa ("));
+    let stale_validator = |it: &mut wire::HealthDetails| {
+        let list = Some("0-bb".to_owned());
+        it.validator_lists.push(wire::ValidatorRevocationList { address: "192.0.2.1".to_owned(), list });
+    };
+    assert!(advice(stale_validator).contains("0-bb (a validator at 192.0.2.1)"));
 }
 
 #[test]

@@ -26,6 +26,11 @@ pub(super) fn write_env_files(directory: &DeploymentDirectory, storage: &Deploym
         ("SERIATIM_INITIALIZE", Some(deployment.initialize_until.is_some().to_string())),
         ("SERIATIM_INITIALIZE_UNTIL", deployment.initialize_until.clone()),
         ("SERIATIM_GOVERNED", deployment.node_joins_governed_ledger(1).then(|| "true".to_owned())),
+        (
+            "SERIATIM_REQUIRE_CLIENT_CERTIFICATE",
+            deployment.require_client_certificate.then(|| "true".to_owned()),
+        ),
+        ("SERIATIM_CONTAINER_CRL", directory.has_revocation_list().then(|| "/tls/ca.crl".to_owned())),
         ("SERIATIM_BACKUP_REPOSITORY", deployment.backup_location()),
         (
             "SERIATIM_STORAGE_FILE",

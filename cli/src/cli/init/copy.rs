@@ -41,7 +41,8 @@ fn copy_files(from: &Path, to: &Path) -> std::io::Result<usize> {
         if entry.path().is_file() {
             let content = fs::read(entry.path())?;
             // Certificates are public, and Prometheus, which runs as another user, needs to read the CA certificate.
-            let mode = if entry.path().extension().is_some_and(|it| it == "crt") { 0o644 } else { 0o600 };
+            let mode =
+                if entry.path().extension().is_some_and(|it| it == "crt" || it == "crl") { 0o644 } else { 0o600 };
             seams::files::replace_by(&to.join(entry.file_name()), mode, |file| {
                 file.write_all(&content)?;
                 fchown(file, Some(owner.uid()), Some(owner.gid()))

@@ -96,6 +96,8 @@ pub(in crate::cli) struct Deployment {
     #[serde(default, rename = "previous-key", skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_previous_key: bool,
     pub(in crate::cli) private: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) require_client_certificate: bool,
     pub(super) keep_history: String,
     /// The deadline after which nodes with empty disks may no longer form a new cluster. `None` once a node has been
     /// replaced.
@@ -142,6 +144,7 @@ impl Deployment {
         self.history_retention()?;
         ensure!((1..=2).contains(&self.certificates_required), "certificates-required must be 1 or 2");
         ensure!(self.tls || !self.private, "a private ledger needs TLS: omit --private or --no-tls");
+        ensure!(self.tls || !self.require_client_certificate, "--require-client-certificate needs TLS");
         let is_package = self.platform == Platform::Package;
         ensure!(self.prover || is_package, "Compose and the chart always run a prover: omit --no-prover");
         ensure!(self.image.is_none() || !is_package, "the package uses no image: omit --image");
@@ -417,6 +420,7 @@ impl Deployment {
             ("provers", provers),
             ("backups", self.backups.clone().unwrap_or_else(|| "none".to_owned())),
             ("private", yes_or_no(self.private)),
+            ("members only", yes_or_no(self.require_client_certificate)),
         ];
         rows.extend(self.continue_from.clone().map(|previous| ("archive continued from", previous)));
         rows.extend(self.initialize_until.clone().filter(|_| !self.is_formed).map(|until| ("start it before", until)));

@@ -25,7 +25,10 @@ pub(super) fn write_values_files(directory: &DeploymentDirectory, storage: &Depl
     if !directory.path(OVERRIDES_FILE).exists() {
         directory.write(OVERRIDES_FILE, OVERRIDES_HEADER)?;
     }
-    let values = build_chart_values(&directory.deployment, storage);
+    let mut values = build_chart_values(&directory.deployment, storage);
+    if directory.has_revocation_list() {
+        values["tls"]["revocationList"] = true.into();
+    }
     directory.write(VALUES_FILE, &format!("{GENERATED_FILE_HEADER}{}", to_yaml(&values, 0)))?;
     let secrets = json!({ "secrets": build_secret_values(directory, storage)? });
     directory.write(SECRETS_FILE, &format!("{GENERATED_FILE_HEADER}{}", to_yaml(&secrets, 0)))
@@ -50,6 +53,9 @@ fn build_chart_values(deployment: &Deployment, storage: &DeploymentStorage) -> V
     });
     if deployment.node_joins_governed_ledger(ids.len()) {
         values["governed"] = true.into();
+    }
+    if deployment.require_client_certificate {
+        values["tls"]["requireClientCertificate"] = true.into();
     }
     if deployment.second_prover {
         values["prover"] = json!({ "secondKeySecret": "prover-2-key" });
@@ -125,6 +131,9 @@ fn build_secret_values(directory: &DeploymentDirectory, storage: &DeploymentStor
     for (secret, source, file) in nodes.chain(roles.map(|role| (role, role.to_owned(), "tls".to_owned()))) {
         let secret = &mut secrets[format!("{secret}-tls")];
         secret["ca.crt"] = authority["ca.crt"].clone();
+        if directory.has_revocation_list() {
+            secret[tls::REVOCATION_LIST_FILE] = directory.read(tls::REVOCATION_LIST_FILE)?.into();
+        }
         for extension in ["crt", "key"] {
             secret[format!("{file}.{extension}")] =
                 directory.read(&format!("secrets/tls/{source}/tls.{extension}"))?.into();

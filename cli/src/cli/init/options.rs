@@ -62,6 +62,9 @@ pub(super) struct DeploymentOptions {
     /// Make the ledger private, so that a party can read only the data that involves it. This cannot be undone
     #[arg(long)]
     private: bool,
+    /// Admit only callers with a certificate of the deployment's CA, and give every process a revocation list
+    #[arg(long, conflicts_with = "no_tls")]
+    require_client_certificate: bool,
     /// Another host name or IPv4 address for the nodes' TLS certificates, such as a load balancer's; repeat for several
     #[arg(long, value_name = "HOST", value_delimiter = ',')]
     extra_name: Vec<String>,
@@ -113,6 +116,7 @@ impl DeploymentOptions {
         deployment.prover |= self.second_prover;
         deployment.second_prover |= self.second_prover;
         deployment.private |= self.private;
+        deployment.require_client_certificate |= self.require_client_certificate;
         deployment.keep_history = self.keep_history.as_deref().map_or(deployment.keep_history, to_trimmed_string);
         deployment.namespace = self.namespace.as_deref().map_or(deployment.namespace, to_trimmed_string);
         deployment.image = self.image.as_deref().map(to_trimmed_string).or(deployment.image);
@@ -251,6 +255,7 @@ impl DeploymentOptions {
             continue_from: None,
             has_previous_key: false,
             private: false,
+            require_client_certificate: false,
             keep_history: "12h".to_owned(),
             initialize_until: None,
             is_formed: false,

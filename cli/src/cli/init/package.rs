@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::Context;
+use tls::REVOCATION_LIST_FILE;
 
 use super::deployment::{
     BACKUP_KEY_FILE, CA_CERTIFICATE_FILE, DeploymentDirectory, PREVIOUS_BACKUP_KEY_FILE,
@@ -87,6 +88,7 @@ impl HostConfigWriter<'_> {
             settings.push(("accept-state".to_owned(), None));
         }
         settings.extend(self.install_certificate(&format!("node-{slot}"), "node", TLS_SETTINGS)?);
+        settings.push(self.admission_setting());
         update_settings_file(self.directory, &self.host_file_path("node.toml"), " = ", &settings)
     }
 
@@ -121,6 +123,7 @@ impl HostConfigWriter<'_> {
             ]));
         }
         settings.extend(self.install_certificate("prover", "prover", TLS_SETTINGS)?);
+        settings.push(self.admission_setting());
         update_settings_file(self.directory, &self.host_file_path("prover.toml"), " = ", &settings)
     }
 
@@ -169,20 +172,28 @@ impl HostConfigWriter<'_> {
         write_files(self.directory, &format!("hosts/{}", self.host_name), &files)
     }
 
-    /// Copies a TLS certificate, its key and the CA certificate into the host's directory, and returns the settings for
-    /// their installed paths.
-    fn install_certificate(&self, source: &str, stem: &str, names: [&str; 3]) -> anyhow::Result<Settings> {
+    /// Copies a TLS certificate, its key, the CA certificate and any revocation list into the host's directory, and
+    /// returns the settings for their installed paths.
+    fn install_certificate(&self, source: &str, stem: &str, names: [&str; 4]) -> anyhow::Result<Settings> {
         if !self.directory.deployment.tls {
             return Ok(Settings::new());
         }
-        let files = [
+        let mut files = vec![
             (CA_CERTIFICATE_FILE.to_owned(), "ca.crt".to_owned()),
             (format!("secrets/tls/{source}/tls.crt"), format!("{stem}.crt")),
             (format!("secrets/tls/{source}/tls.key"), format!("{stem}.key")),
         ];
+        if self.directory.has_revocation_list() {
+            files.push((REVOCATION_LIST_FILE.to_owned(), REVOCATION_LIST_FILE.to_owned()));
+        }
         files.iter().try_for_each(|(from, to)| self.copy(from, to))?;
         let setting = |(name, (_, file)): (&str, _)| (name.to_owned(), quoted_value(&format!("/etc/seriatim/{file}")));
-        Ok(names.into_iter().zip::<[(String, String); 3]>(files).map(setting).collect())
+        Ok(names.into_iter().zip::<Vec<(String, String)>>(files).map(setting).collect())
+    }
+
+    fn admission_setting(&self) -> (String, Option<String>) {
+        let is_required = self.directory.deployment.require_client_certificate;
+        ("require-client-certificate".to_owned(), is_required.then(|| "true".to_owned()))
     }
 
     fn copy(&self, from: &str, to: &str) -> anyhow::Result<()> {
@@ -194,8 +205,9 @@ impl HostConfigWriter<'_> {
     }
 }
 
-const TLS_SETTINGS: [&str; 3] = ["tls-ca", "tls-certificate", "tls-key"];
-const TLS_VARIABLES: [&str; 3] = ["SERIATIM_TLS_CA", "SERIATIM_TLS_CERTIFICATE", "SERIATIM_TLS_KEY"];
+const TLS_SETTINGS: [&str; 4] = ["tls-ca", "tls-certificate", "tls-key", "tls-crl"];
+const TLS_VARIABLES: [&str; 4] =
+    ["SERIATIM_TLS_CA", "SERIATIM_TLS_CERTIFICATE", "SERIATIM_TLS_KEY", "SERIATIM_TLS_CRL"];
 
 /// Quotes a value so that both TOML and systemd read it. Validation has ruled out characters that would need escaping.
 fn quoted_value(value: &str) -> Option<String> {

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, ensure};
 use client::Key;
 use seams::shell;
-use tls::{Authority, Identity, OwnFiles, Role};
+use tls::{Authority, Identity, OwnFiles, REVOCATION_LIST_FILE, RevocationLists, Role};
 
 use super::deployment::{
     BACKUP_KEY_FILE, CA_CERTIFICATE_FILE, CA_DIRECTORY, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY_FILE,
@@ -101,13 +101,15 @@ fn required_certificates(deployment: &Deployment, with_optional_names: bool) -> 
 }
 
 impl RequiredCertificate {
-    /// Returns when the stored certificate expires. Returns `None` if it is missing or unusable, or was issued for a
-    /// different role or different hosts.
+    /// Returns when the stored certificate expires. Returns `None` if it is missing, unusable or revoked, or was issued
+    /// for a different role or different hosts.
     fn expiry(&self, directory: &DeploymentDirectory) -> Option<SystemTime> {
         let files = directory.tls_files(&self.name);
-        let has_names = tls::is_valid_for_names(&files.own.as_ref()?.certificate, &self.hosts);
+        let certificate = &files.own.as_ref()?.certificate;
+        let is_revoked = directory.revocation_lists().ok().flatten().is_some_and(|it| it.revokes_file(certificate));
+        let is_usable = !is_revoked && tls::is_valid_for_names(certificate, &self.hosts);
         let identity = Identity::calling(files).ok().filter(|identity| identity.role() == Some(self.role))?;
-        identity.expires().filter(|_| has_names)
+        identity.expires().filter(|_| is_usable)
     }
 
     /// Issues the certificate with a new key, after moving the previous files aside.
@@ -146,6 +148,11 @@ pub(super) fn ensure_certificates(
     // and the new CA.
     let trusted_ca_pem = directory.read(CA_CERTIFICATE_FILE)?;
     to_issue.iter().try_for_each(|it| directory.write(&format!("secrets/tls/{}/ca.crt", it.name), &trusted_ca_pem))?;
+    if let Some(lists) = update_revocation_lists(directory)? {
+        to_issue
+            .iter()
+            .try_for_each(|it| directory.write(&format!("secrets/tls/{}/{REVOCATION_LIST_FILE}", it.name), &lists))?;
+    }
     // Find the certificates to reissue. A certificate without the optional names is reissued only if the CA key is
     // available and `offline/deployment` exists, which implies release 0.5.0 or later.
     let mut outdated_certificates = required_certificates(
@@ -173,6 +180,33 @@ pub(super) fn ensure_certificates(
     Ok(names)
 }
 
+/// Brings the deployment's revocation lists up to date with those of the CA in `offline/`, if that is present. Returns
+/// them in PEM form, unless the deployment has none.
+fn update_revocation_lists(directory: &DeploymentDirectory) -> anyhow::Result<Option<String>> {
+    let (authority, trusted) = (directory.path(CA_DIRECTORY), directory.path(CA_CERTIFICATE_FILE));
+    let (mut lists, offline_file) = (directory.revocation_lists()?, authority.join(REVOCATION_LIST_FILE));
+    if lists.is_none() && directory.deployment.require_client_certificate && !offline_file.exists() {
+        ensure!(
+            authority.join("ca.key").exists(),
+            "a revocation list is needed, but the CA's key is offline: copy the CA back to {}, and repeat the command",
+            authority.display()
+        );
+        Authority::open(&authority)?.revoke(&[])?;
+    }
+    if offline_file.exists() {
+        let offline = RevocationLists::read(&offline_file, &trusted).map_err(anyhow::Error::msg)?;
+        ensure!(
+            lists.get_or_insert_default().merge(&offline),
+            "{} is older than the deployment's list: replace it with {}, and repeat any revocation that it lacks",
+            offline_file.display(),
+            directory.path(REVOCATION_LIST_FILE).display()
+        );
+    }
+    let text = lists.map(|lists| lists.to_pem());
+    text.iter().try_for_each(|text| directory.write(REVOCATION_LIST_FILE, text))?;
+    Ok(text)
+}
+
 /// Fails unless the deployment trusts the CA in `offline/`.
 pub(super) fn check_authority(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     let compact = |file: &str| directory.read(file).map(|text| text.split_whitespace().collect::<String>());
@@ -186,6 +220,18 @@ pub(super) fn check_authority(directory: &DeploymentDirectory) -> anyhow::Result
 }
 
 impl DeploymentDirectory {
+    /// Returns whether the deployment's processes use a revocation list.
+    pub(super) fn has_revocation_list(&self) -> bool {
+        self.deployment.tls && self.path(REVOCATION_LIST_FILE).exists()
+    }
+
+    /// Returns the deployment's revocation lists, if it has any.
+    pub(in crate::cli) fn revocation_lists(&self) -> anyhow::Result<Option<RevocationLists>> {
+        let read = || RevocationLists::read(&self.path(REVOCATION_LIST_FILE), &self.path(CA_CERTIFICATE_FILE));
+        let advice = "Replace it with the CA's ca.crl. After you have replaced the CA, delete it";
+        self.has_revocation_list().then(read).transpose().map_err(|reason| anyhow::anyhow!("{reason}. {advice}"))
+    }
+
     /// Returns the name and expiry time of each of the deployment's TLS certificates. The time is `None` if the
     /// certificate must be reissued.
     pub(in crate::cli) fn certificate_expiries(&self) -> Vec<(String, Option<SystemTime>)> {

@@ -79,6 +79,10 @@ pub(super) fn write_operator_env(directory: &DeploymentDirectory) -> anyhow::Res
         ("export SERIATIM_TLS_CA", tls("ca.crt")),
         ("export SERIATIM_TLS_CERTIFICATE", tls("tls.crt")),
         ("export SERIATIM_TLS_KEY", tls("tls.key")),
+        (
+            "export SERIATIM_TLS_CRL",
+            tls(tls::REVOCATION_LIST_FILE).filter(|_| directory.has_revocation_list()),
+        ),
     ]);
     update_settings_file(directory, OPERATOR_ENV_FILE, "=", &settings)
 }

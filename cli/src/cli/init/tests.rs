@@ -196,6 +196,35 @@ fn renewal_needs_the_same_ca_and_keeps_the_previous_keys() {
 }
 
 #[test]
+fn admission_gives_every_process_the_list_and_a_revoked_process_gets_a_new_certificate() {
+    for (line, settings) in
+        [(COMPOSE_OPTIONS, "compose.env"), (HELM_OPTIONS, "values.yaml"), (PACKAGE_OPTIONS, "hosts/b/node.toml")]
+    {
+        let operator = TestOperator::new();
+        operator.init(line);
+        let without_admission = operator.read(settings);
+        assert!(operator.files().keys().all(|path| !path.ends_with("ca.crl")), "{line}");
+        assert!(operator.init("--require-client-certificate").issued_certificates.is_empty());
+        assert_ne!(operator.read(settings), without_admission);
+        let (files, empty_list) = (operator.files(), operator.read("ca.crl"));
+        operator.init("");
+        assert!(operator.files() == files, "{line}");
+
+        let authority = tls::Authority::open(&operator.path("offline/authority")).unwrap();
+        let prover = authority.find(operator.path("secrets/tls/prover/tls.crt").to_str().unwrap()).unwrap();
+        authority.revoke(&prover).unwrap();
+        assert_eq!(operator.init("").issued_certificates, ["prover"]);
+        let list = operator.read("ca.crl");
+        assert_ne!(list, empty_list);
+        assert!(operator.files().iter().all(|(path, content)| !path.ends_with("ca.crl") || *content == list));
+
+        // An outdated copy of `offline/` must not readmit the revoked certificate.
+        fs::write(operator.path("offline/authority/ca.crl"), empty_list).unwrap();
+        assert!(operator.init_error("").contains("older than the deployment's list"));
+    }
+}
+
+#[test]
 fn the_ca_can_be_replaced_while_both_are_trusted() {
     let (operator, other) = (TestOperator::new(), TestOperator::new());
     operator.init(PACKAGE_OPTIONS);

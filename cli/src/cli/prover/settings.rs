@@ -9,9 +9,8 @@ use clap::Args;
 use ledger::Party;
 use serde::{Deserialize, Serialize};
 use service::settings::{
-    AddressList, ConfigFault, LogFormat, loopback_address, resolve_cluster_name, tls_files, trim_setting,
+    AddressList, ConfigFault, LogFormat, TlsSettings, loopback_address, resolve_cluster_name, trim_setting,
 };
-use tls::Files;
 
 use super::archive::ArchiveAccessConfig;
 
@@ -49,6 +48,12 @@ service::settings! {
         /// PEM file with the private key of the TLS certificate
         #[arg(long, env = "SERIATIM_TLS_KEY", value_name = "FILE")]
         tls_key: PathBuf,
+        /// File with the CA's certificate revocation list, in PEM or DER form. Reloaded when the file changes
+        #[arg(long, env = "SERIATIM_TLS_CRL", value_name = "FILE")]
+        tls_crl: PathBuf,
+        /// Refuse callers that have no certificate of the CA, except for health probes and metrics [default: false]
+        #[arg(long, env = "SERIATIM_REQUIRE_CLIENT_CERTIFICATE", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+        require_client_certificate: bool,
         /// Another prover's checkpoint to start from, if this prover has no checkpoint yet. The history before the
         /// checkpoint is then not needed
         #[arg(long, visible_alias = "checkpoint", env = "SERIATIM_REPLAY_COPY", value_name = "FILE")]
@@ -101,7 +106,7 @@ pub(super) struct ProverConfig {
     /// The value of `--accept-lost`, which allows the prover to start although the named state was lost.
     pub(super) accepted_state_losses: Option<String>,
     /// The TLS certificate files. If `None`, connections are unencrypted.
-    pub(super) tls: Option<Files>,
+    pub(super) tls: Option<TlsSettings>,
     /// Another prover's checkpoint to start from, if this prover has none yet.
     pub(super) initial_checkpoint: Option<PathBuf>,
     /// The HTTP addresses of the provers from which this prover can download a checkpoint.
@@ -134,7 +139,11 @@ impl TryFrom<ProverConfigSettings> for ProverConfig {
             node_addresses: nodes.map_or_else(local_node, Ok)?,
             key_file: settings.key_file.unwrap_or_else(|| data_dir.join("prover.key")),
             accepted_state_losses: settings.accept_lost,
-            tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
+            tls: TlsSettings::combine(
+                [settings.tls_ca, settings.tls_certificate, settings.tls_key],
+                settings.tls_crl,
+                settings.require_client_certificate,
+            )?,
             data_dir,
             initial_checkpoint: settings.replay_copy,
             peer_addresses: settings

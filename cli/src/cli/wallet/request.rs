@@ -28,7 +28,8 @@ use tokio::task::spawn_blocking;
 
 use super::keyring::KeyFiles;
 use super::policy::ChangeSummary;
-use super::session::{WalletSession, confirm};
+use super::session::WalletSession;
+use crate::cli::output::confirm;
 use crate::cli::text::CommandOutput;
 
 use review::{ReviewArguments, ReviewContext};

@@ -1,6 +1,5 @@
 //! Runs the wallet commands that need a party's key, such as `issue`, `transfer` and `propose`.
 
-use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
@@ -26,6 +25,7 @@ use super::keyring::Keyring;
 use super::request::{RecordingSigner, RequestedOperation};
 use super::{history, proposals};
 use crate::cli::naming::{NameFormatter, fetch_asset_description};
+use crate::cli::output::confirm;
 
 /// How long a proposal stays open by default, in milliseconds.
 const PROPOSAL_VALIDITY_MS: u64 = 3_600_000;
@@ -441,14 +441,6 @@ impl WalletSession {
             Outcome::Unknown { token, problem } => bail!(unknown_outcome_text(token, problem)),
         }
     }
-}
-
-/// Asks the user whether to continue with `subject`. Any input other than yes declines.
-pub(super) fn confirm(subject: &str) -> io::Result<bool> {
-    write!(io::stderr(), "Continue with {subject}? [y/N] ")?;
-    let mut input = String::new();
-    io::stdin().read_line(&mut input)?;
-    Ok(["y", "yes"].iter().any(|yes| input.trim().eq_ignore_ascii_case(yes)))
 }
 
 /// Adds context to an insufficient-funds error: the required assets, and any assets of the party with the same symbol

@@ -29,8 +29,9 @@ use super::arguments::ReferenceOption;
 use super::armor::would_overwrite;
 use super::history;
 use super::request::{RequestedOperation, SigningRequest};
-use super::session::{WalletSession, confirm, explain_shortage};
+use super::session::{WalletSession, explain_shortage};
 use crate::cli::naming::NameFormatter;
+use crate::cli::output::confirm;
 use arguments::{CountersignArguments, ExpectedSwapOption, OfferArguments};
 use file::{AcceptedOffer, SignedOffer};
 

@@ -119,6 +119,7 @@ All labels have low cardinality, and no label contains data sent by clients:
 * `table` is one of the ledger's tables.
 * `key`, `address` and `to` identify the cluster's own validators, provers and nodes.
 * `client` is `certificate` or `address`, depending on how the client was identified.
+* `member` is the subject of one of the ten heaviest [members](../operating/admission.md), and `list` identifies a revocation list.
 * `condition` and `effect` describe a [health condition](../operating/health.md#conditions).
 
 This page is generated from a running cluster by `SERIATIM_WRITE_DOCS=1 ./test list_of_metrics`.

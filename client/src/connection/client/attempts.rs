@@ -39,6 +39,7 @@ struct FailedAttempts {
     may_have_executed: bool,
     /// The number of attempts that were refused because of their read credentials.
     credential_refusal_count: u32,
+    consecutive_certificate_refusals: u32,
     /// The parties whose read credentials were refused, because the ledger has blocked those parties after being
     /// restored from a backup.
     blocked_parties: BTreeSet<Party>,
@@ -121,6 +122,7 @@ impl Client {
             count: 0,
             may_have_executed: false,
             credential_refusal_count: 0,
+            consecutive_certificate_refusals: 0,
             blocked_parties: BTreeSet::new(),
             unreachable_errors_by_endpoint: unreachable,
         };
@@ -232,6 +234,11 @@ impl Client {
         let refusal =
             CredentialRefusal::from_problem(&problem).filter(|refusal| self.inner.credentials.record_refusal(*refusal));
         failed.credential_refusal_count += u32::from(refusal.is_some());
+        failed.consecutive_certificate_refusals = if problem.kind == ProblemKind::CertificateRefused {
+            failed.consecutive_certificate_refusals + 1
+        } else {
+            0
+        };
         // Allow two extra credential refusals if signing policies are in use, because a policy can change again while a
         // read credential is being renewed.
         let refusals_max = self.endpoint_count() + if self.inner.policies.is_empty() { 0 } else { 2 };
@@ -251,6 +258,12 @@ impl Client {
             // Fail immediately if every endpoint has been tried and the call is unsupported, because retrying would not
             // help.
             _ if problem.kind == ProblemKind::Unsupported && failed.count >= self.endpoint_count() => {
+                return Err(problem);
+            }
+            // A client that has worked before keeps trying, because its certificate may be being replaced.
+            _ if failed.consecutive_certificate_refusals >= self.endpoint_count()
+                && !self.inner.has_received_response.load(Ordering::Relaxed) =>
+            {
                 return Err(problem);
             }
             // Fail at once if the only endpoint is unresponsive. This single-endpoint client comes from `Client::each`,

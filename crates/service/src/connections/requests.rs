@@ -1,5 +1,5 @@
-//! Middleware that tracks the in-flight requests of each connection, and refuses subscriptions that would use the
-//! capacity reserved for ordinary calls.
+//! Middleware around all routes of a server. It refuses callers that are not admitted, tracks the in-flight requests of
+//! each connection, and refuses subscriptions that would use the capacity reserved for ordinary calls.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -18,9 +18,13 @@ use tower::Service;
 
 use super::Caller;
 use super::table::RequestPermit;
+use crate::access::check_admitted;
 
 /// HTTP middleware that tracks in-flight requests. A response with server-sent events counts as a subscription.
 pub(crate) async fn track_http_requests(request: axum::extract::Request, next: Next) -> axum::response::Response {
+    if let Err(problem) = check_admitted(request.extensions(), request.uri().path()) {
+        return HttpFailure::from(problem).into_response();
+    }
     let Some(permit) = begin_request(&request) else { return next.run(request).await };
     let response = next.run(request).await;
     let is_subscription = response.headers().get(header::CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
@@ -50,7 +54,9 @@ where
 
     fn call(&mut self, request: Request<GrpcBody>) -> Self::Future {
         let Some(permit) = begin_request(&request) else { return Box::pin(self.0.call(request)) };
-        let permit = match admit_request(permit, request.uri().path().contains("/Watch")) {
+        let path = request.uri().path();
+        let admitted = check_admitted(request.extensions(), path);
+        let permit = match admitted.and_then(|()| admit_request(permit, path.contains("/Watch"))) {
             Ok(permit) => permit,
             Err(problem) => return Box::pin(async move { Ok(Status::from(problem).into_http()) }),
         };

@@ -1,6 +1,8 @@
-//! Health checks for the expiry of a process's certificate chain.
+//! Health checks for a process's certificate chain and revocation list.
 
 use std::time::{Duration, SystemTime};
+
+use tls::RevocationStatus;
 
 use super::HealthReport;
 
@@ -29,6 +31,17 @@ pub(super) fn check_expiry(
     );
     let upcoming_expiry = expiry.filter(|at| (now..now + EXPIRY_WARNING_PERIOD).contains(at));
     report.add_warning_condition("certificate_expiring", upcoming_expiry.map(|at| describe("expires", at)));
+}
+
+/// Adds the conditions about revocation to `report`. `status` is `None` if the process has no revocation list.
+pub(super) fn check_revocation(report: &mut HealthReport, status: Option<&RevocationStatus>) {
+    let problem = status.and_then(|status| status.problem.as_ref());
+    let advice = "The last good list stays in use, and may lack newer revocations";
+    report.add_warning_condition("revocation_list", problem.map(|problem| format!("{problem}. {advice}")));
+    let revoked =
+        "the TLS certificate is revoked, so peers refuse this process. Issue a new one (`seriatim cert issue`)";
+    let is_revoked = status.is_some_and(|status| status.is_own_certificate_revoked);
+    report.add_not_ready_condition("certificate_revoked", is_revoked.then(|| revoked.to_owned()));
 }
 
 #[cfg(test)]

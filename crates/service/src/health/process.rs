@@ -43,6 +43,7 @@ impl ProcessHealth {
         let authority = self.identity().and_then(Identity::expiring_authority);
         let expiry = self.identity().and_then(Identity::expires);
         certificate::check_expiry(&mut report, expiry, authority.as_deref(), SystemTime::now());
+        certificate::check_revocation(&mut report, self.identity().and_then(Identity::revocation_status).as_ref());
         self.disk.add_conditions(&mut report, Instant::now());
         let dropped_lines_message = dropped_log_line_counter().has_recent_incident().then(|| {
             let total = dropped_log_line_counter().total();

@@ -17,6 +17,7 @@ pub(super) struct ProcessMetrics {
     certificate_expiry_since_unix_epoch: Duration,
     /// The numbers of successful and of failed certificate reloads.
     certificate_reloads_ok_and_failed: (u64, u64),
+    revocation_lists: Option<tls::RevocationLists>,
 }
 
 impl ProcessMetrics {
@@ -28,6 +29,7 @@ impl ProcessMetrics {
             spans: span_metrics(),
             certificate_expiry_since_unix_epoch: expires.unwrap_or_default(),
             certificate_reloads_ok_and_failed: identity.map(Identity::reloads).unwrap_or_default(),
+            revocation_lists: identity.and_then(Identity::revocation_status).map(|status| status.lists),
         }
     }
 }
@@ -55,6 +57,10 @@ impl Metrics for ProcessMetrics {
             "TLS certificate reloads, by whether the new files were used or refused",
             &results,
         )?;
+        let series =
+            |lists: &tls::RevocationLists| (vec![("list", lists.id())], to_metric_value(lists.revoked_count()));
+        let help = "Certificates on the revocation list in use, whose id is the label (only with --tls-crl)";
+        writer.gauges("revoked_certificates", help, &Vec::from_iter(self.revocation_lists.as_ref().map(series)))?;
         super::stages::write_stage_metrics(writer)?;
         super::calls::write_call_metrics(writer)
     }

@@ -16,19 +16,19 @@ use tokio::net::TcpListener;
 
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(86_400);
 
-struct TestAuthority {
-    directory: TempDir,
-    authority: Authority,
+pub(crate) struct TestAuthority {
+    pub(crate) directory: TempDir,
+    pub(crate) authority: Authority,
 }
 
 impl TestAuthority {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let authority = Authority::create(&directory.path().join("authority")).unwrap();
         Self { directory, authority }
     }
 
-    fn issue(&self, role: Role, file: &str) -> IssuedCertificate {
+    pub(crate) fn issue(&self, role: Role, file: &str) -> IssuedCertificate {
         self.authority.issue(role, &[], CERTIFICATE_VALIDITY, self.directory.path(), file).unwrap()
     }
 
@@ -43,7 +43,7 @@ impl TestAuthority {
 }
 
 /// Starts a TLS server that sends each client the role in that client's certificate, and then echoes every byte.
-async fn serve(identity: Identity) -> SocketAddr {
+pub(crate) async fn serve(identity: Identity) -> SocketAddr {
     serve_at("127.0.0.1:0", identity).await
 }
 

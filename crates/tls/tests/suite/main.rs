@@ -3,3 +3,4 @@
 
 mod certificates;
 mod expiry;
+mod revocation;

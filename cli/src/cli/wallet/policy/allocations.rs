@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::super::history::format_log_time;
-use super::super::session::{WalletSession, confirm};
+use super::super::session::WalletSession;
 use crate::cli::explain::format_with_causes;
 use crate::cli::naming::NameFormatter;
+use crate::cli::output::confirm;
 
 impl WalletSession {
     /// Adds the party's unexpired allocations to `report`, and withdraws them if the user requests it. Fails if any

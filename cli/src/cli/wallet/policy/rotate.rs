@@ -8,10 +8,11 @@ use ledger::policy::PublicKey;
 use tokio::task::spawn_blocking;
 
 use super::super::keyring::{AvailableKey, pkcs11_source};
-use super::super::session::{WalletSession, confirm};
+use super::super::session::WalletSession;
 use super::generated::{create_key, generated_keys};
 use super::roles::{is_public_key, resolve_key};
 use super::{ChangeSummary, RotateArguments};
+use crate::cli::output::confirm;
 
 /// If an interrupted key rotation committed within this number of milliseconds, running `wallet rotate` again counts as
 /// a retry instead of a new rotation.

@@ -348,3 +348,34 @@ fn the_route_table_lists_every_grpc_method_and_http_route() {
     let differences: Vec<_> = served.symmetric_difference(&listed).collect();
     assert!(differences.is_empty(), "only in routes.txt, or only in a router: {differences:?}");
 }
+
+/// Another test checks that `routes.txt` lists every route.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_route_except_probes_and_metrics_needs_a_certificate() {
+    let venue = Venue::start_with_environment(&["--tls"], &[("SERIATIM_REQUIRE_CLIENT_CERTIFICATE", "true")]).await;
+    let unlisted = |server, route| RouteRow { server, route, access_level: "public", example: "", body: "" };
+    let mut rows = route_rows();
+    rows.retain(|row| row.server != "desk");
+    rows.extend([
+        unlisted("node", "GET /health/../v1/status"),
+        unlisted("prover", "GET /new"),
+        unlisted("grpc", "new.Service/Call"),
+    ]);
+    for role in [None, Some(Role::Client)] {
+        let files = venue.tls_files(role);
+        let channel = venue.access(&files).channel(venue.announced_value("endpoints"), HOUR, |it| it).await.unwrap();
+        for row in &rows {
+            let response = if row.server == "grpc" {
+                grpc::call(channel.clone(), row.route, grpc::request(&venue, row.route, row.example, Vec::new())).await
+            } else {
+                let [call, body] = row.request(&venue, "");
+                let address = venue.announced_value(if row.server == "node" { "http_endpoints" } else { "provers" });
+                https_request(&files, address, &call, &[], &body, "")
+            };
+            let is_probe = row.route.strip_prefix("GET /health/").is_some_and(|probe| !probe.contains('/'));
+            let is_open = is_probe || ["GET /metrics", "grpc.health.v1.Health/Check"].contains(&row.route);
+            let is_refused = response.status == 401 && contains(&response.body, b"admits only members");
+            assert_eq!(is_refused, role.is_none() && !is_open, "{role:?} {row:?}: {}", response.status);
+        }
+    }
+}

@@ -13,7 +13,7 @@ use tls::{Authority, Role};
 
 use super::super::support::with_timeout;
 use crate::fixtures::http::Request;
-use crate::fixtures::process::{TestProcess, start_dev};
+use crate::fixtures::process::{TestProcess, dev_command};
 
 /// The amounts that Alice and Bob trade, and Alice's remaining balance, in minor units.
 const AMOUNTS: [i128; 6] = [71_234_501, 72_345_602, 73_456_703, 74_567_804, 75_678_905, 682_963_194];
@@ -36,9 +36,15 @@ pub(super) struct RawResponse {
 
 impl Venue {
     pub(super) async fn start(flags: &[&str]) -> Self {
+        Self::start_with_environment(flags, &[]).await
+    }
+
+    pub(super) async fn start_with_environment(flags: &[&str], variables: &[(&str, &str)]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let default_flags = ["--nodes", "1", "--validators", "0", "--data-dir", directory.path().to_str().unwrap()];
-        let dev = start_dev(&[flags, &default_flags].concat()).await;
+        let mut command = dev_command(&[flags, &default_flags].concat());
+        command.envs(variables.iter().copied());
+        let dev = tokio::task::block_in_place(|| TestProcess::spawn_and_read_addresses(&mut command, None)).unwrap();
         let mut venue = Self { dev, directory, open_proposal: Value::Null, settled_swap: Value::Null };
         for name in ["bank", "marked-alice", "marked-bob", "carol"] {
             venue.call_desk_as_admin("POST /v1/parties", &json!({ "name": name }));
