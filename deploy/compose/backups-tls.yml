@@ -10,6 +10,8 @@ services:
     <<: *operator
     # Variables would also apply to the health check, but the process serves HTTP without TLS.
     command: [backups, run, --tls-ca=/tls/ca.crt, --tls-certificate=/tls/tls.crt, --tls-key=/tls/tls.key]
+    environment:
+      SERIATIM_TLS_CRL: ${SERIATIM_CONTAINER_CRL:-}
   repository:
     <<: *operator
     environment:

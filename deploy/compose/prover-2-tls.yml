@@ -5,6 +5,8 @@ x-common:
     SERIATIM_TLS_CA: /tls/ca.crt
     SERIATIM_TLS_CERTIFICATE: /tls/tls.crt
     SERIATIM_TLS_KEY: /tls/tls.key
+    SERIATIM_TLS_CRL: ${SERIATIM_CONTAINER_CRL:-}
+    SERIATIM_REQUIRE_CLIENT_CERTIFICATE:
   - &made {condition: service_completed_successfully}
 
 services:

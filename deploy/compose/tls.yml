@@ -11,11 +11,13 @@
 
 x-common:
   - &step {file: common.yml, service: step}
-  # The process's own certificate.
+  # The process's own certificate. `seriatim init` sets the variables for the revocation list and for admission.
   - &tls
     SERIATIM_TLS_CA: /tls/ca.crt
     SERIATIM_TLS_CERTIFICATE: /tls/tls.crt
     SERIATIM_TLS_KEY: /tls/tls.key
+    SERIATIM_TLS_CRL: ${SERIATIM_CONTAINER_CRL:-}
+    SERIATIM_REQUIRE_CLIENT_CERTIFICATE:
   - &made {condition: service_completed_successfully}
 
 services:
@@ -77,7 +79,8 @@ services:
     depends_on: {authority: *made}
   validator:
     environment: *tls
-    volumes: ["validator-tls:/tls:ro"]
+    # The second volume keeps the last good revocation list.
+    volumes: ["validator-tls:/tls:ro", /var/lib/seriatim]
     depends_on: {certificate-of-validator: *made}
   prover:
     environment: *tls

@@ -338,6 +338,21 @@ tests:
           - {labels: '{alertname="SeriatimLogTimeAhead", instance="b"}', value: 1}
           - {labels: '{alertname="SeriatimDiskReserve", instance="c"}', value: 1}
 
+  - name: revocation lists that differ for longer than a rollout raise an alert
+    interval: 1m
+    input_series:
+      - {series: 'seriatim_ready{instance="a"}', values: 1x12}
+      - {series: 'seriatim_revoked_certificates{instance="a", list="2-bb"}', values: 1x12}
+      - {series: 'seriatim_revoked_certificates{instance="b", list="1-aa"}', values: 0x12}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="SeriatimRevocationListsDiffer"}', value: 1}
+
   - name: corruption and overdue scrubs raise alerts
     interval: 4m
     input_series:

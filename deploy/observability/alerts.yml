@@ -322,6 +322,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} could not load its new TLS certificate"
           description: The old certificate remains in use. Check the process's log to see what is wrong with the new files.
+      - alert: SeriatimRevocationListsDiffer
+        # see: [revocation lists](../operating/admission.md#revocation-lists)
+        expr: count by (cluster) (count by (cluster, list) (seriatim_revoked_certificates)) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The processes use different revocation lists
+          description: Some processes still accept a revoked certificate. Find them by the label `list` of seriatim_revoked_certificates, and install the newest list.
       - alert: SeriatimBackupOld
         # see: [continuous backups](../runbooks/backup-and-restore.md#back-up-continuously)
         expr: time() - max by (cluster, part) (last_over_time(seriatim_backup_success_timestamp_seconds[7d])) > 2 * max by (cluster, part) (last_over_time(seriatim_backup_interval_seconds[7d])) + 300

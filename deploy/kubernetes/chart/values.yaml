@@ -173,6 +173,10 @@ check:
 tls:
   # Without TLS, anybody who reaches a node can administer the cluster.
   enabled: true
+  # Nodes and provers refuse callers without a certificate of the CA, except for health probes and metrics.
+  requireClientCertificate: false
+  # The secrets of all processes also contain the revocation list ca.crl.
+  revocationList: false
   # Existing secrets, each containing ca.crt. Prometheus reads `authority`, which needs nothing else. `node` also contains
   # POD.crt and POD.key for each pod. The others also contain tls.crt and tls.key.
   secrets:

@@ -4,6 +4,12 @@
 {{- if .Values.ipv6 -}}
 {{- $settings = merge $settings (dict "SERIATIM_LISTEN" "[::]:7400" "SERIATIM_HTTP_LISTEN" "[::]:7480") -}}
 {{- end -}}
+{{- if .Values.tls.requireClientCertificate -}}
+{{- $_ := set $settings "SERIATIM_REQUIRE_CLIENT_CERTIFICATE" "true" -}}
+{{- end -}}
+{{- if .Values.tls.revocationList -}}
+{{- $_ := set $settings "SERIATIM_TLS_CRL" "/tls/ca.crl" -}}
+{{- end -}}
 {{ toYaml $settings }}
 {{- end }}
 

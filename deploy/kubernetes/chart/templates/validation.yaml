@@ -15,6 +15,12 @@
 {{- if and .tls.certManager.enabled (not .tls.enabled) -}}
   {{- fail "tls.certManager needs tls.enabled" -}}
 {{- end -}}
+{{- if and (or .tls.requireClientCertificate .tls.revocationList) (not .tls.enabled) -}}
+  {{- fail "tls.requireClientCertificate and tls.revocationList need tls.enabled" -}}
+{{- end -}}
+{{- if and .tls.revocationList .tls.certManager.enabled -}}
+  {{- fail "cert-manager's driver mounts no revocation list: unset tls.revocationList, and use short-lived certificates" -}}
+{{- end -}}
 {{- if and (or .loadBalancer.enabled .ingress.enabled .gateway.enabled) (not .tls.enabled) -}}
   {{- fail "access from outside needs tls.enabled: without it, every client can administer the cluster" -}}
 {{- end -}}

@@ -64,7 +64,14 @@ spec:
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /tls, readOnly: true}
             {{- end }}
+            {{- if .Values.tls.revocationList }}
+            - {name: last-good-list, mountPath: /var/lib/seriatim}
+            {{- end }}
       volumes:
+        {{- if .Values.tls.revocationList }}
+        - name: last-good-list
+          emptyDir: {sizeLimit: 64Mi}
+        {{- end }}
         - name: key
           secret: {secretName: {{ .Values.validators.keySecret }}, defaultMode: 0440}
         {{- if .Values.tls.enabled }}
