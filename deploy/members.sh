@@ -8,6 +8,7 @@ admit_and_revoke() {
     local stream load member=(--tls-ca acme/ca.crt --tls-certificate acme/client.crt --tls-key acme.key)
     is_refused() { local said; ! said=$("${@:2}" 2>&1) && [[ $said == *"$1"* ]]; }
     as_stranger() { (unset SERIATIM_TLS_CERTIFICATE SERIATIM_TLS_KEY && seriatim "$@"); }
+    has_exited() { ! kill -0 "$1" 2>/dev/null; }
     has_one_list() { [[ $(seriatim doctor secrets/venue) == *"with revocation list 2-"* ]]; }
 
     for words in "openssl req" "--request" "keygen"; do eval "$(block "$members_page" "$words")"; done
@@ -22,6 +23,7 @@ admit_and_revoke() {
     "${@:2}"
     "$1" has_one_list
     "$1" grep -q revoked member-stream
+    "$1" has_exited $stream
     ! wait $stream || fail "the revoked member's stream ended without an error"
     is_refused revoked seriatim wallet --key party.key issue TOKEN 1 "${member[@]}" || fail "a revoked member is admitted"
     touch stop-load

@@ -26,6 +26,8 @@ use super::progress;
 const CURSOR_LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause before `--follow` reads the archive again, or retries after an outage.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The failures that `--follow` does not retry, because they need a new certificate or credential.
+const REFUSALS: [ProblemKind; 2] = [ProblemKind::Unauthenticated, ProblemKind::CertificateRefused];
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Each line has a `cursor`. A line without a `party` only advances it. To load the lines into \
@@ -136,7 +138,7 @@ impl Feed {
             let Err(error) = self.read_nodes(&ledger, end.as_ref()).await? else { return Ok(()) };
             match (error.kind(), archive) {
                 (ErrorKind::Unavailable, _)
-                    if self.should_follow && error.code() != ProblemKind::Unauthenticated.code() =>
+                    if self.should_follow && !REFUSALS.iter().any(|it| it.code() == error.code()) =>
                 {
                     eprintln!("warning: retrying: {error}");
                     sleep(POLL_INTERVAL).await;

@@ -104,7 +104,7 @@ async fn run_checks_with_offline_key(
     let offline_key = offline
         .map(|path| if path.is_dir() { path.join("backup.key") } else { path })
         .or_else(|| directory.map(DeploymentDirectory::offline_backup_key_path).filter(|file| file.exists()));
-    let revocation_list = directory.and_then(|it| Some(it.revocation_lists().ok()??.id()));
+    let revocation_list = directory.and_then(DeploymentDirectory::newest_revocation_list_id);
     let mut reader = RepositoryReader::new(directory);
     let (started, mut last_reason) = (Instant::now(), String::new());
     let checklist = loop {

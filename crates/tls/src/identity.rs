@@ -126,7 +126,7 @@ impl Identity {
         };
         Err(std::io::Error::other(format!(
             "{}, and this process has no earlier copy. Install the CA's current list, because revoked certificates would \
-             otherwise be accepted (docs/operating/security.md)",
+             otherwise be accepted (docs/operating/admission.md)",
             status.problem.unwrap_or_default()
         )))
     }
@@ -164,7 +164,9 @@ impl Identity {
         };
         *self.0.list_problem.lock() = source.problem();
         if active.is_none_or(|active| active.id() != lists.id()) {
-            tracing::info!(list = lists.id(), revoked = lists.revoked_count(), "a revocation list is in use");
+            if lists.lists().next().is_some() {
+                tracing::info!(list = lists.id(), revoked = lists.revoked_count(), "a revocation list is in use");
+            }
             self.0.lists.send_replace(Some(lists));
         }
     }

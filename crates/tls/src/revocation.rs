@@ -68,7 +68,7 @@ impl RevocationLists {
         }
         let (mut lists, mut problem) = (Self::default(), None);
         for section in sections {
-            let der = section.map_err(|error| format!("is not valid PEM ({error})"));
+            let der = section.map_err(|_syntax| "is truncated, or is not valid PEM".to_owned());
             match der.and_then(|der| VerifiedList::parse(&der, authorities)) {
                 Ok((scope, list)) => drop(lists.merge(&Self(BTreeMap::from([(scope, Arc::new(list))])))),
                 Err(reason) => problem = Some(reason),
@@ -140,9 +140,9 @@ impl RevocationLists {
 
 impl VerifiedList {
     fn parse(der: &[u8], authorities: &[CertificateDer<'_>]) -> Result<(Scope, Self), String> {
-        let unusable = |error: &dyn std::fmt::Display| format!("is not a complete version 2 revocation list ({error})");
-        let lookup = CertRevocationList::from(OwnedCertRevocationList::from_der(der).map_err(|it| unusable(&it))?);
-        let fields: TbsCertList = CertificateList::from_der(der).map_err(|it| unusable(&it))?.tbs_cert_list;
+        let unusable = || "is not a complete version 2 revocation list".to_owned();
+        let lookup = CertRevocationList::from(OwnedCertRevocationList::from_der(der).map_err(|_syntax| unusable())?);
+        let fields: TbsCertList = CertificateList::from_der(der).map_err(|_syntax| unusable())?.tbs_cert_list;
         let authorities = authorities.iter().filter_map(|authority| EndEntityCert::try_from(authority).ok());
         let mut keys = authorities.filter(|it| it.subject() == lookup.issuer()).map(|it| it.subject_public_key_info());
         let key = keys.find(|key| is_signed_by(der, key)).ok_or_else(|| {

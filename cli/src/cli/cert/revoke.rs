@@ -24,7 +24,8 @@ Examples:
 
 A revocation cannot be undone. See docs/operating/admission.md.")]
 pub(crate) struct RevokeArguments {
-    /// A certificate's file, or a subject that was passed to `seriatim cert issue`
+    /// A certificate's file, a subject that was passed to `seriatim cert issue`, or a role such as node/2 for the
+    /// certificates that were issued without a subject
     #[arg(value_name = "CERTIFICATE")]
     certificates: Vec<String>,
     /// Directory of the CA
@@ -45,8 +46,8 @@ pub(super) fn run(arguments: &RevokeArguments) -> anyhow::Result<()> {
     // The CA's machine usually cannot reach the cluster, so every node counts as a voter.
     for role in revoked.iter().filter_map(|it| it.role).filter(|role| role.is_node() && !arguments.yes) {
         let risk = format!(
-            "if {role} is a voter and still uses this certificate, the cluster loses that vote, and stops without a \
-             majority. Give the node a new certificate first"
+            "if {role} is a voter and still uses this certificate, the cluster loses that vote until the node has \
+             a new one, and stops without a majority. Check that the other voters are ready"
         );
         ensure!(io::stdin().is_terminal(), "{risk}, and confirm with --yes");
         eprintln!("warning: {risk}");

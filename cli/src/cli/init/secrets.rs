@@ -126,6 +126,9 @@ impl RequiredCertificate {
                 .with_context(|| format!("moving {} to {}", file.display(), replaced_directory.display()))?;
         }
         authority.issue(self.role, &self.hosts, CERTIFICATE_VALIDITY, &target, "tls")?;
+        if let Err(fault) = authority.record(&target.join("tls.crt")) {
+            eprintln!("warning: revoking the certificate of {} will need its file: {fault}", self.name);
+        }
         Ok(())
     }
 }
@@ -226,10 +229,18 @@ impl DeploymentDirectory {
     }
 
     /// Returns the deployment's revocation lists, if it has any.
-    pub(in crate::cli) fn revocation_lists(&self) -> anyhow::Result<Option<RevocationLists>> {
+    fn revocation_lists(&self) -> anyhow::Result<Option<RevocationLists>> {
         let read = || RevocationLists::read(&self.path(REVOCATION_LIST_FILE), &self.path(CA_CERTIFICATE_FILE));
         let advice = "Replace it with the CA's ca.crl. After you have replaced the CA, delete it";
         self.has_revocation_list().then(read).transpose().map_err(|reason| anyhow::anyhow!("{reason}. {advice}"))
+    }
+
+    /// Returns the id of the newest revocation lists in the directory, including `offline/` if that is present.
+    pub(in crate::cli) fn newest_revocation_list_id(&self) -> Option<String> {
+        let mut lists = self.revocation_lists().ok()??;
+        let offline_file = self.path(CA_DIRECTORY).join(REVOCATION_LIST_FILE);
+        lists.merge(&RevocationLists::read(&offline_file, &self.path(CA_CERTIFICATE_FILE)).unwrap_or_default());
+        Some(lists.id())
     }
 
     /// Returns the name and expiry time of each of the deployment's TLS certificates. The time is `None` if the

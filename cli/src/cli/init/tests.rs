@@ -211,9 +211,8 @@ fn admission_gives_every_process_the_list_and_a_revoked_process_gets_a_new_certi
         assert!(operator.files() == files, "{line}");
 
         let authority = tls::Authority::open(&operator.path("offline/authority")).unwrap();
-        let prover = authority.find(operator.path("secrets/tls/prover/tls.crt").to_str().unwrap()).unwrap();
-        authority.revoke(&prover).unwrap();
-        assert_eq!(operator.init("").issued_certificates, ["prover"]);
+        authority.revoke(&authority.find("node/2").unwrap()).unwrap();
+        assert_eq!(operator.init("").issued_certificates, ["node-2"]);
         let list = operator.read("ca.crl");
         assert_ne!(list, empty_list);
         assert!(operator.files().iter().all(|(path, content)| !path.ends_with("ca.crl") || *content == list));

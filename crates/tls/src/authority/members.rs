@@ -1,11 +1,13 @@
 //! Issues certificates from signing requests, keeps a record of issued certificates, and revokes them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
-    CertificateRevocationListParams, KeyIdMethod, PublicKeyData, RevokedCertParams, SerialNumber, SignatureAlgorithm,
+    CertificateRevocationListParams, KeyIdMethod, KeyPair, PublicKeyData, RevokedCertParams, SerialNumber,
+    SignatureAlgorithm,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer};
@@ -15,7 +17,8 @@ use x509_cert::der::{Decode, Encode};
 use x509_cert::request::CertReq;
 
 use super::{
-    Authority, AuthorityFault, CA_VALIDITY_DAYS, DAY, certificate_fault, certificate_params, file_fault, replace_file,
+    Authority, AuthorityFault, CA_VALIDITY_DAYS, DAY, certificate_fault, certificate_params, default_subject,
+    file_fault, replace_file,
 };
 use crate::material::{parse_certificates, read_pem_file};
 use crate::peer::subject_of;
@@ -38,6 +41,7 @@ pub struct KnownCertificate {
     pub role: Option<Role>,
     /// The serial number.
     pub serial: Vec<u8>,
+    public_key: Vec<u8>,
     der: CertificateDer<'static>,
 }
 
@@ -68,12 +72,15 @@ impl Authority {
     ) -> Result<(), AuthorityFault> {
         let bytes = read_list_file(request).map_err(file_fault(request))?;
         let key = parse_request(&bytes).map_err(|reason| refusal(request, reason))?;
-        let params = certificate_params(subject, role, names, SystemTime::now() + validity)?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(certificate_fault("issuing a certificate"))?;
-        // The serial number derives from the key, so a revoked key stays revoked.
-        if self.revocation_lists()?.revokes(std::slice::from_ref(certificate.der())) {
+        let (lists, public_key) = (self.revocation_lists()?, key.subject_public_key_info());
+        if self.recorded_certificates()?.iter().any(|it| it.public_key == public_key && it.is_revoked_by(&lists)) {
             return Err(refusal(request, "has a key that is revoked: ask for a request with a new key"));
         }
+        let mut params = certificate_params(subject, role, names, SystemTime::now() + validity)?;
+        // The default serial number derives from the key, which several requests can share.
+        let unique_key = KeyPair::generate().map_err(certificate_fault("choosing a serial number"))?;
+        params.serial_number = Some([&[1], &params.key_identifier(&unique_key)[1..]].concat().into());
+        let certificate = params.signed_by(&key, &self.issuer).map_err(certificate_fault("issuing a certificate"))?;
         out.parent().map_or(Ok(()), fs::create_dir_all).map_err(file_fault(out))?;
         replace_file(out, &certificate.pem(), 0o644)
     }
@@ -89,25 +96,32 @@ impl Authority {
         replace_file(&directory.join(format!("{}.crt", hex::encode(serial))), &text, 0o644)
     }
 
-    /// Returns the certificate in the file `name`, or else all recorded certificates whose common name is `name`.
+    /// Returns the certificate in the file `name`, or else the recorded certificates whose subject or role is `name`.
+    /// A role stands for its default subject. Other recorded certificates for the same keys are included.
     ///
     /// # Errors
     /// If there is no such certificate of this CA.
     pub fn find(&self, name: &str) -> Result<Vec<KnownCertificate>, AuthorityFault> {
-        if Path::new(name).is_file() {
-            return Ok(vec![self.read_certificate(Path::new(name))?]);
+        let recorded = self.recorded_certificates()?;
+        let names = [Some(name.trim().to_owned()), name.parse().ok().map(default_subject)];
+        let is_named = |it: &&KnownCertificate| it.subject == name || names.contains(&Some(it.common_name()));
+        let mut found = match Path::new(name).is_file() {
+            true => vec![self.read_certificate(Path::new(name))?],
+            false => recorded.iter().filter(is_named).cloned().collect(),
+        };
+        if found.is_empty() {
+            let subjects = BTreeSet::from_iter(recorded.iter().map(KnownCertificate::common_name));
+            let reason = format!(
+                "is neither a file nor a recorded subject: pass the certificate's file, or one of {subjects:?}"
+            );
+            return Err(refusal(Path::new(name), &reason));
         }
-        let mut found = self.recorded_certificates()?;
-        let is_named =
-            |it: &KnownCertificate| it.subject == name || it.common_name().is_some_and(|it| it == name.trim());
-        found.retain(is_named);
-        match found.is_empty() {
-            true => Err(refusal(
-                Path::new(name),
-                "is neither a file nor the subject of a recorded certificate: pass the certificate's file",
-            )),
-            false => Ok(found),
+        for other in recorded {
+            if found.iter().any(|it| it.public_key == other.public_key) && found.iter().all(|it| it.der != other.der) {
+                found.push(other);
+            }
         }
+        Ok(found)
     }
 
     /// Returns the recorded certificates that are not revoked.
@@ -116,7 +130,7 @@ impl Authority {
     /// If the record or the revocation list cannot be read.
     pub fn unrevoked_certificates(&self) -> Result<Vec<KnownCertificate>, AuthorityFault> {
         let (lists, mut certificates) = (self.revocation_lists()?, self.recorded_certificates()?);
-        certificates.retain(|it| !lists.revokes(std::slice::from_ref(&it.der)));
+        certificates.retain(|it| !it.is_revoked_by(&lists));
         Ok(certificates)
     }
 
@@ -134,7 +148,7 @@ impl Authority {
         let earlier = previous.iter().flat_map(|list| list.fields.revoked_certificates.iter().flatten());
         let earlier = earlier
             .map(|it| (it.serial_number.as_bytes(), SystemTime::UNIX_EPOCH + it.revocation_date.to_unix_duration()));
-        let new: Vec<_> = certificates.iter().filter(|it| !lists.revokes(std::slice::from_ref(&it.der))).collect();
+        let new: Vec<_> = certificates.iter().filter(|it| !it.is_revoked_by(&lists)).collect();
         if previous.is_some() && new.is_empty() {
             return Ok(lists);
         }
@@ -205,17 +219,23 @@ impl Authority {
         let parsed = EndEntityCert::try_from(&der).ok().filter(|_| {
             EndEntityCert::try_from(&authority).is_ok_and(|it| is_signed_by(&der, &it.subject_public_key_info()))
         });
-        let serial =
-            parsed.ok_or_else(|| refusal(file, "was not issued by this CA: check --authority"))?.serial().to_vec();
+        let parsed = parsed.ok_or_else(|| refusal(file, "was not issued by this CA: check --authority"))?;
+        let (serial, public_key) = (parsed.serial().to_vec(), parsed.subject_public_key_info().to_vec());
         let subject = subject_of(&der).as_deref().unwrap_or_default().to_owned();
-        Ok(KnownCertificate { subject, role: Role::of_certificate(&der), serial, der })
+        Ok(KnownCertificate { subject, role: Role::of_certificate(&der), serial, public_key, der })
     }
 }
 
 impl KnownCertificate {
-    fn common_name(&self) -> Option<String> {
-        let certificate = x509_cert::Certificate::from_der(&self.der).ok()?;
-        Some(certificate.tbs_certificate().subject().common_name().ok()??.value().into_owned())
+    fn common_name(&self) -> String {
+        let certificate = x509_cert::Certificate::from_der(&self.der).ok();
+        let name =
+            certificate.and_then(|it| Some(it.tbs_certificate().subject().common_name().ok()??.value().into_owned()));
+        name.unwrap_or_default()
+    }
+
+    fn is_revoked_by(&self, lists: &RevocationLists) -> bool {
+        lists.revokes(std::slice::from_ref(&self.der))
     }
 }
 
@@ -227,9 +247,12 @@ fn refusal(file: &Path, reason: &str) -> AuthorityFault {
 fn parse_request(bytes: &[u8]) -> Result<RequestedKey, &'static str> {
     // Windows and Java write an older label.
     let text = String::from_utf8_lossy(bytes).replace("NEW CERTIFICATE REQUEST", "CERTIFICATE REQUEST");
+    if text.matches("-----BEGIN CERTIFICATE REQUEST").count() > 1 {
+        return Err("has several signing requests: keep one");
+    }
     let der =
         CertificateSigningRequestDer::from_pem_slice(text.as_bytes()).map_or_else(|_| bytes.to_vec(), |it| it.to_vec());
-    let malformed = "is not a certificate signing request: it must begin with -----BEGIN CERTIFICATE REQUEST-----";
+    let malformed = "is not a complete certificate signing request: copy it from BEGIN to END CERTIFICATE REQUEST";
     let key = CertReq::from_der(&der).map_err(|_syntax| malformed)?.info.public_key;
     let encoded_key = key.to_der().map_err(|_syntax| malformed)?;
     let mut candidates =

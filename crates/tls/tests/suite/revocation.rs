@@ -1,5 +1,6 @@
 //! Tests revocation lists and signing requests, with connections over loopback.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -156,7 +157,15 @@ fn a_signing_request_supplies_only_its_key() {
         authority.record(&path("m.crt")).unwrap();
         assert_eq!(Identity::calling(files_in(directory.path(), "m")).unwrap().role(), Some(Role::Client), "{options}");
     }
-    assert_eq!(authority.revoke(&authority.find("Société, Inc").unwrap()).unwrap().revoked_count(), 4);
+    // The last key also gets a certificate with another subject.
+    authority
+        .issue_for_request(&path("m.csr"), ("desk", Role::Desk, &[]), Duration::from_secs(60), &path("d.crt"))
+        .unwrap();
+    authority.record(&path("d.crt")).unwrap();
+    let serials = BTreeSet::from_iter(authority.find("desk").unwrap().into_iter().map(|it| it.serial));
+    assert_eq!(serials.len(), 2);
+    assert!(authority.find("Societe").unwrap_err().to_string().contains("\"Société, Inc\", \"desk\""));
+    assert_eq!(authority.revoke(&authority.find("Société, Inc").unwrap()).unwrap().revoked_count(), 5);
     run_script(
         directory.path(),
         "openssl verify -crl_check -CRLfile ca.crl -CAfile ca.crt m.crt 2>&1 | grep revoked",
