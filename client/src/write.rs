@@ -17,10 +17,11 @@ mod send;
 mod housekeeping;
 mod at_most_once;
 
+pub use crate::transaction::outcome::REDEMPTION_NONCE;
 pub(crate) use at_most_once::look_up_reference_with;
 pub use at_most_once::{FirstStep, WriteSteps, at_most_once, look_up_reference};
 pub(crate) use content::fetch_body;
-pub use content::{Content, REDEMPTION_NONCE, have_same_legs, is_redemption};
+pub use content::{Content, have_same_legs, is_redemption};
 pub use housekeeping::{EXPIRY_ROUND_DURATION_MIN, merge_positions, release_if_long_expired};
 pub use joint::{JointWrite, NetDebts, check_transfer_legs, net_debts};
 pub use kinds::Write;

@@ -11,6 +11,9 @@ use seams::saturating;
 
 use crate::transaction::prepared::{SIGNATURE_PLACEHOLDER, SignedTransaction};
 
+/// The nonce that marks the event of an issuer's payment to itself as a redemption. Other payments have the nonce 0.
+pub const REDEMPTION_NONCE: u64 = 1;
+
 /// The field name that an error response reports if a transaction's validity period is too long.
 pub(crate) const VALID_UNTIL_FIELD: &str = "valid_until";
 /// The resource type in the error for a transaction whose signatures do not satisfy a signing policy.

@@ -10,9 +10,6 @@ use proto::{Problem, ProblemKind};
 use crate::connection::client::Client;
 use crate::transaction::netted::as_netted_payment;
 
-/// The nonce that marks the event of an issuer's payment to itself as a redemption. Other payments have the nonce 0.
-pub const REDEMPTION_NONCE: u64 = 1;
-
 /// The parts of a write that a repeat must share with the original.
 #[derive(Debug, Clone)]
 pub struct Content {

@@ -16,7 +16,7 @@ use seams::compiled_once;
 use super::read_credentials::CredentialSelection;
 use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
-use crate::write::REDEMPTION_NONCE;
+use crate::transaction::outcome::REDEMPTION_NONCE;
 
 type MessageStream<T> = BoxStream<'static, Result<T, Problem>>;
 type OpenStreamFuture<T> = BoxFuture<'static, Result<MessageStream<T>, Problem>>;

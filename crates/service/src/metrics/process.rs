@@ -57,10 +57,10 @@ impl Metrics for ProcessMetrics {
             "TLS certificate reloads, by whether the new files were used or refused",
             &results,
         )?;
-        let series =
-            |lists: &tls::RevocationLists| (vec![("list", lists.id())], to_metric_value(lists.revoked_count()));
-        let help = "Certificates on the revocation list in use, whose id is the label (only with --tls-crl)";
-        writer.gauges("revoked_certificates", help, &Vec::from_iter(self.revocation_lists.as_ref().map(series)))?;
+        let lists = self.revocation_lists.as_ref();
+        let (id, count) = lists.map_or_else(|| ("none".to_owned(), 0), |lists| (lists.id(), lists.revoked_count()));
+        let help = "Certificates on the revocation list in use, whose id is `none` without --tls-crl";
+        writer.gauges("revoked_certificates", help, &[(vec![("list", id)], to_metric_value(count))])?;
         super::stages::write_stage_metrics(writer)?;
         super::calls::write_call_metrics(writer)
     }
