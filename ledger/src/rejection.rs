@@ -2,9 +2,11 @@
 //!
 //! Codes 100–199 are stateless: they depend only on the transaction, which is never sequenced. Codes 200–299 are
 //! stateful: they depend on the log position and are recorded as outcomes, except [`Rejection::ValidityTooLong`]. If
-//! several reasons apply, the lowest code is reported, with four exceptions:
+//! several reasons apply, the lowest code is reported, with five exceptions:
 //!
 //! * A transaction's inputs are checked in the order in which they are listed, and so are its references.
+//! * [Issuer controls](crate::controls) are checked after all other stateful rules, and record
+//!   [`Rejection::MissingSigner`] as an outcome.
 //! * Signatures are verified last, after [`Rejection::NoteInvalid`].
 //! * If a group member fails stateless validation, the other members get [`Rejection::GroupMemberRejected`].
 //! * [`Rejection::GroupMemberSequenced`] rejects a group before its members are checked.
@@ -14,6 +16,7 @@ use std::io::{self, Read, Write};
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::asset::AssetType;
+use crate::controls::RestrictionNotice;
 use crate::identifier::{OutputId, Party, TermsId, TransactionId};
 use crate::quantity::{LogTime, Quantity, Sequence};
 
@@ -121,9 +124,9 @@ pub struct RejectionEntry {
     pub advice: &'static str,
 }
 
-// Do not reword the rejections with code 120, or with codes 200 and above. Their meaning and advice appear in JSON
-// receipts, and released verifiers require an exact match. Code 120 can appear there if a faulty validator certifies an
-// overflowing command.
+// Do not reword the rejections with code 116 or 120, or with codes 200 and above. Their meaning and advice appear in
+// JSON receipts, and released verifiers require an exact match. Code 120 can appear there if a faulty validator
+// certifies an overflowing command.
 rejections! {
     /// The bytes are not the canonical encoding of one transaction.
     100 Malformed {} => "Encode the transaction with a client library for this protocol version, without trailing bytes.";
@@ -412,6 +415,9 @@ pub enum Part {
 
 impl std::fmt::Display for Rejection {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if let Some(notice) = RestrictionNotice::of(self) {
+            return write!(formatter, "{} {}: {notice}", self.code(), RestrictionNotice::NAME);
+        }
         let entry = CATALOGUE.iter().find(|entry| entry.code == self.code());
         let meaning = entry.map_or("", |entry| entry.meaning);
         write!(formatter, "{} {}: {meaning}", self.code(), self.name())?;

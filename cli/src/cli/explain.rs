@@ -7,6 +7,7 @@ use clap::Args;
 use client::{AccountFault, Shortage};
 use desk_engine::EngineError;
 use ledger::Rejection;
+use ledger::controls::RestrictionNotice;
 use proto::Problem;
 use proto::problem::{
     CatalogueEntry, ERROR_LIST_BYTES_MAX, Effect, ErrorFamily, Retry, catalogue, find_catalogue_entry, shorten_message,
@@ -86,13 +87,15 @@ pub(crate) fn run(arguments: &ExplainArguments) -> anyhow::Result<ExitCode> {
 
 /// Returns the catalogue entry for a command's error, if the error has a numeric code.
 pub(crate) fn catalogue_entry_for(fault: &anyhow::Error) -> Option<CatalogueEntry> {
+    if let Some(rejection) = fault.chain().find_map(|cause| cause.downcast_ref::<Rejection>()) {
+        return proto::problem::explain_rejection(rejection);
+    }
     let code = fault.chain().find_map(|cause| {
         let problem = cause.downcast_ref::<Problem>().map(|problem| problem.kind.code());
         let problem = problem.or_else(|| cause.downcast_ref::<AccountFault>().map(AccountFault::code));
         let problem = problem.or_else(|| cause.downcast_ref::<Shortage>().map(Shortage::code));
         let problem = problem.or_else(|| cause.downcast_ref::<client::SwapFault>().map(client::SwapFault::code));
-        let problem = problem.or_else(|| cause.downcast_ref::<EngineError>().map(EngineError::code));
-        problem.or_else(|| cause.downcast_ref::<Rejection>().map(Rejection::code))
+        problem.or_else(|| cause.downcast_ref::<EngineError>().map(EngineError::code))
     });
     code.and_then(find_catalogue_entry)
 }
@@ -108,15 +111,23 @@ pub(crate) fn format_with_causes(error: &anyhow::Error) -> String {
 
 fn format_catalogue_entry(entry: &CatalogueEntry) -> String {
     format!(
-        "{} {}\n  {}\n  What to do: {}\n  {}\n  gRPC {:?}, HTTP {}",
+        "{} {}\n  {}\n  What to do: {}\n  {}\n  gRPC {:?}, HTTP {}{}",
         entry.code,
         entry.name,
         entry.meaning,
         entry.advice,
         describe_consequence(entry),
         entry.grpc_code,
-        entry.http_status
+        entry.http_status,
+        second_meaning(entry).map(|text| format!("\n  {text}")).unwrap_or_default()
     )
+}
+
+/// Returns the meaning that a code has if an issuer's controls caused it.
+fn second_meaning(entry: &CatalogueEntry) -> Option<String> {
+    let (name, meaning, advice) = (RestrictionNotice::NAME, RestrictionNotice::MEANING, RestrictionNotice::ADVICE);
+    (entry.name == "MissingSigner")
+        .then(|| format!("In a receipt, or under the name {name}, this code means that {meaning}. {advice}"))
 }
 
 /// Describes whether a request that failed with this error took effect, and whether it can be retried.
@@ -157,7 +168,9 @@ pub(crate) fn markdown(entries: &[CatalogueEntry]) -> String {
          Use this page to look up what an error means, whether a retry is safe, and how to fix it.\n\
          `seriatim explain CODE` prints the same information for one error.\n\
          Every error has a number, which is never reused.\n\
-         In errors 200 to 299, \"the order\" means the log, and a \"place in the order\" is a log position.\n\n\
+         In errors 200 to 299, \"the order\" means the log, and a \"place in the order\" is a log position.\n\
+         Error 116 also reports a freeze, a pause or an allow list, under the name `Restricted`: see\n\
+         [Issuer controls](../applications/issuers.md).\n\n\
          * **Below 300:** the transaction broke a ledger rule. Every replica reports the same error.\n\
          * **300 to 399:** a node refused the request, or a node or the network failed.\n  \
          The transaction itself may be valid.\n\

@@ -17,6 +17,7 @@ mod armor;
 mod swap;
 mod policy;
 mod request;
+mod issuer;
 
 use std::io::{IsTerminal, stderr, stdin};
 use std::path::Path;
@@ -34,6 +35,7 @@ use super::endpoints::Endpoints;
 use super::explain;
 use arguments::{PartyFormat, WalletCommand};
 use interruption::SubmissionProgress;
+use issuer::IssuerCommand;
 use keyring::{KeyFiles, Keyring};
 use policy::{PolicyCommand, UnknownChangeOutcome};
 use request::{RecordingSigner, RequestCommand, SigningRequest};
@@ -185,6 +187,14 @@ async fn dispatch(arguments: WalletArguments, progress: SubmissionProgress) -> a
                 is_json_output: json,
             };
             Box::pin(settle::run(wallet, arguments)).await
+        }
+        WalletCommand::Issuer(IssuerCommand::Create(arguments)) => {
+            Box::pin(arguments.run(&connect()?, &key, &book_file, json)).await
+        }
+        WalletCommand::Issuer(IssuerCommand::Powers { issuer }) => issuer::print_powers(&book()?, &issuer, json),
+        WalletCommand::Issuer(IssuerCommand::Read(query)) => {
+            let (client, party) = reader().await?;
+            Box::pin(query.run(&client, &book()?, party, json)).await
         }
         WalletCommand::Rotate(arguments) => Box::pin(session(None).await?.rotate(arguments)).await,
         WalletCommand::Policy(PolicyCommand::Read(query)) => {

@@ -63,7 +63,11 @@ pub fn verify_proof(proof: &[u8], trusted: &mut dyn KeySource) -> Result<Settlem
         time: Some(proved.time),
         ..Settlement::new(State::Settled, proved.transaction, legs.iter().map(transfer).collect())
     };
-    Ok(if net_legs.is_some() { settlement.into_capture() } else { settlement.with_event_kind(proved.event) })
+    Ok(if net_legs.is_some() {
+        settlement.into_capture()
+    } else {
+        settlement.with_event_kind(proved.event).with_forced(proved.is_forced())
+    })
 }
 
 impl Account {

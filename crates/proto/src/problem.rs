@@ -14,7 +14,8 @@ pub use wallet::codes;
 
 use std::time::Duration;
 
-use ledger::rejection;
+use ledger::controls::RestrictionNotice;
+use ledger::{Rejection, rejection};
 use tonic::Code;
 
 use crate::wire;
@@ -389,6 +390,20 @@ pub fn catalogue() -> impl Iterator<Item = CatalogueEntry> {
 #[must_use]
 pub fn find_catalogue_entry(code: u16) -> Option<CatalogueEntry> {
     catalogue().find(|entry| entry.code == code)
+}
+
+/// Returns the entry that explains a rejection to a user. It differs from the catalogue's if an issuer's controls
+/// caused the rejection. Receipts always have the catalogue's.
+#[doc(hidden)]
+#[must_use]
+pub fn explain_rejection(rejection: &Rejection) -> Option<CatalogueEntry> {
+    let entry = find_catalogue_entry(rejection.code())?;
+    let (name, meaning, advice) = (RestrictionNotice::NAME, RestrictionNotice::MEANING, RestrictionNotice::ADVICE);
+    Some(if RestrictionNotice::of(rejection).is_some() {
+        CatalogueEntry { name, meaning, advice, ..entry }
+    } else {
+        entry
+    })
 }
 
 impl CatalogueEntry {

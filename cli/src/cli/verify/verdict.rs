@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::expectation::ExpectationArguments;
 use super::trust::TrustContext;
-use crate::cli::naming::NameFormatter;
+use crate::cli::naming::{FORCED_LABEL, NameFormatter};
 
 impl KeySource for TrustContext {
     fn nodes_for(&mut self, head: &SignedHead) -> Result<TrustedNodes, String> {
@@ -228,7 +228,12 @@ impl<'a> VerificationReport<'a> {
             [] => "funds returned from terms that the file does not show".to_owned(),
             legs => legs.iter().map(leg).collect::<Vec<_>>().join(", and "),
         };
-        let mut lines = vec![format!("{}: {legs}", verdict_label(settlement.state))];
+        let note = if settlement.is_forced() {
+            format!(" ({FORCED_LABEL}, without the payer's consent)")
+        } else {
+            String::new()
+        };
+        let mut lines = vec![format!("{}: {legs}{note}", verdict_label(settlement.state))];
         let terms = settlement.terms.map(|terms| format!(", terms {terms}")).unwrap_or_default();
         lines.push(format!("at {}{terms}", format_rfc3339(settlement.time)));
         lines.extend(
@@ -294,6 +299,7 @@ impl<'a> VerificationReport<'a> {
         json!({
             "id": settlement.id.to_string(),
             "state": settlement.state.name(),
+            "forced": settlement.is_forced(),
             "transaction": settlement.transaction.to_string(),
             "time": format_rfc3339(settlement.time),
             "terms": settlement.terms.map(|terms| terms.to_string()),

@@ -57,9 +57,10 @@ pub(super) async fn find_by_reference(
         None => ("settled", None),
     };
     if as_json {
+        let time = history::format_log_time(head.log_time);
         println!(
             "{}",
-            json!({ "status": status, "event": json::event(&event), "time": history::format_log_time(head.log_time) })
+            json!({ "status": status, "event": json::event(&event), "time": time, "forced": event.is_forced() })
         );
     } else {
         let name_formatter = NameFormatter::for_assets(client, book, event.legs.iter().map(|leg| leg.asset)).await?;

@@ -13,6 +13,7 @@ use client::{
     Total, with_decimals,
 };
 use ledger::books::hold::without_hold_marker_leg;
+use ledger::controls::{Flag, RestrictionNotice};
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Command, Contract, EventKind, Leg, LogTime, Party, Quantity, Rejection, Terms, TermsId};
 use seams::saturating;
@@ -21,6 +22,7 @@ use tokio::task::spawn_blocking;
 
 use super::arguments::{ReferenceOption, WalletCommand};
 use super::interruption::{SubmissionProgress, unknown_outcome_detail, unknown_outcome_text};
+use super::issuer::IssuerCommand;
 use super::keyring::Keyring;
 use super::request::{RecordingSigner, RequestedOperation};
 use super::{history, proposals};
@@ -87,6 +89,7 @@ impl WalletSession {
             | WalletCommand::Rotate(_)
             | WalletCommand::Policy(_)
             | WalletCommand::Request(_)
+            | WalletCommand::Issuer(IssuerCommand::Create(_) | IssuerCommand::Powers { .. } | IssuerCommand::Read(_))
             | WalletCommand::Proof { .. }
             | WalletCommand::Receipt { .. } => Ok(ExitCode::SUCCESS),
             WalletCommand::Balance => self.print_balances().await,
@@ -164,6 +167,8 @@ impl WalletSession {
                 )
             }
             WalletCommand::Swap(command) => Box::pin(self.swap(command)).await,
+            WalletCommand::Issuer(IssuerCommand::Control(command)) => Box::pin(self.control(command)).await,
+            WalletCommand::Issuer(IssuerCommand::Force(arguments)) => Box::pin(self.force(arguments)).await,
             WalletCommand::History => self.print_history().await,
         }
     }
@@ -240,7 +245,8 @@ impl WalletSession {
 
     async fn print_balances(&self) -> anyhow::Result<ExitCode> {
         let mut balances = std::collections::BTreeMap::<AssetType, (Total, Total, usize)>::new();
-        for output in self.client.all_holdings(&self.keys.party()).await? {
+        let outputs = self.client.all_holdings(&self.keys.party()).await?;
+        for output in outputs.into_iter().filter(|output| Flag::of(&output.contract).is_none()) {
             let (free, allocated, positions) = balances.entry(output.contract.asset()).or_default();
             match output.contract {
                 Contract::Position(position) => {
@@ -255,19 +261,26 @@ impl WalletSession {
             NameFormatter::for_assets(&self.client, &self.address_book, balances.keys().copied()).await?;
         let mut rows = Vec::new();
         for (&asset, &(free, allocated, positions)) in &balances {
+            let restriction = self.client.restriction(&asset, self.keys.party()).await?;
             if self.is_json_output {
-                rows.push(json!({
+                let mut row = json!({
                     "asset": asset.to_string(),
                     "free": free.to_string(),
                     "allocated": allocated.to_string(),
                     "positions": positions,
                     "name": name_formatter.description(&asset).map(|described| described.name.as_str()),
                     "decimals": name_formatter.description(&asset).map(|described| described.decimals),
-                }));
+                });
+                restriction.into_iter().for_each(|restriction| row["restriction"] = restriction.name().into());
+                rows.push(row);
             } else {
                 let (free, allocated) =
                     (name_formatter.format_quantity(&asset, &free), name_formatter.format_quantity(&asset, &allocated));
-                println!("{free:>24}  {}   ({allocated} locked to proposals)", name_formatter.format_asset(&asset));
+                let note = restriction.map(|restriction| format!("   {restriction}")).unwrap_or_default();
+                println!(
+                    "{free:>24}  {}   ({allocated} locked to proposals){note}",
+                    name_formatter.format_asset(&asset)
+                );
             }
         }
         if self.is_json_output {
@@ -350,6 +363,10 @@ impl WalletSession {
     /// Warns if the asset has never been issued, and asks for confirmation in a terminal. This is not an error, because
     /// a script may propose a trade before the asset is issued.
     pub(super) async fn check_asset_to_receive(&self, asset: &AssetType) -> anyhow::Result<()> {
+        if let Some(powers) = ledger::controls::Powers::of(&asset.issuer).filter(|_| asset.issuer != self.keys.party())
+        {
+            eprintln!("note: the issuer of {} {}", asset.symbol, super::issuer::powers_text(powers));
+        }
         if asset.issuer == self.keys.party() {
             eprintln!("{asset} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER");
         }
@@ -393,7 +410,7 @@ impl WalletSession {
         self.submission_progress.finish();
         let (status_name, detail) = match outcome {
             Outcome::Committed { record, .. } => ("committed", json::record(record)),
-            Outcome::Rejected { rejection, .. } => ("rejected", json::rejection(rejection)),
+            Outcome::Rejected { rejection, .. } => ("rejected", rejection_json(rejection)),
             Outcome::Refused { problem } => ("refused", json::problem(problem)),
             Outcome::Unknown { token, problem } => ("unknown", unknown_outcome_detail(token, problem)),
         };
@@ -434,6 +451,9 @@ impl WalletSession {
                      the clock, list at least two nodes in --endpoint, or set SERIATIM_MAX_CLOCK_SKEW"
                 )
             }
+            Outcome::Rejected { rejection, .. } if RestrictionNotice::of(rejection).is_some() => {
+                bail!("rejected: {rejection}. {}", RestrictionNotice::ADVICE)
+            }
             Outcome::Rejected { rejection, .. } => {
                 bail!("rejected: {rejection}. Run `seriatim explain {}` for advice", rejection.code())
             }
@@ -441,6 +461,12 @@ impl WalletSession {
             Outcome::Unknown { token, problem } => bail!(unknown_outcome_text(token, problem)),
         }
     }
+}
+
+fn rejection_json(rejection: &Rejection) -> Value {
+    let Some(notice) = RestrictionNotice::of(rejection) else { return json::rejection(rejection) };
+    let (name, advice) = (RestrictionNotice::NAME, RestrictionNotice::ADVICE);
+    json!({ "code": rejection.code(), "name": name, "evidence": {}, "meaning": notice.to_string(), "advice": advice })
 }
 
 /// Adds context to an insufficient-funds error: the required assets, and any assets of the party with the same symbol
