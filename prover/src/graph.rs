@@ -3,6 +3,7 @@
 
 use checker::controls::{Flag, flag_changes, flag_checks};
 use checker::{Chunk, Entry};
+use ledger::controls::RestrictionNotice;
 use ledger::dependency::{Conflict, ConflictKind, Dependencies};
 use ledger::effects::Effects;
 use ledger::identifier::{canonical_bytes, tagged_hash};
@@ -93,8 +94,11 @@ impl Graph {
 }
 
 fn graph_node(entry: &Entry) -> GraphNode {
-    let rejection_name =
-        if let RecordedOutcome::Rejected(reason) = &entry.outcome { Some(reason.name()) } else { None };
+    let rejection_name = if let RecordedOutcome::Rejected(reason) = &entry.outcome {
+        Some(RestrictionNotice::name_of(reason))
+    } else {
+        None
+    };
     let lost_to = conflicting_transaction(entry);
     GraphNode {
         transaction: entry.id(),

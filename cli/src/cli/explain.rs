@@ -7,7 +7,6 @@ use clap::Args;
 use client::{AccountFault, Shortage};
 use desk_engine::EngineError;
 use ledger::Rejection;
-use ledger::controls::RestrictionNotice;
 use proto::Problem;
 use proto::problem::{
     CatalogueEntry, ERROR_LIST_BYTES_MAX, Effect, ErrorFamily, Retry, catalogue, find_catalogue_entry, shorten_message,
@@ -67,7 +66,7 @@ pub(crate) fn run(arguments: &ExplainArguments) -> anyhow::Result<ExitCode> {
         Some(query) => {
             let matches =
                 |entry: &CatalogueEntry| entry.code.to_string() == *query || entry.name.eq_ignore_ascii_case(query);
-            let Some(entry) = catalogue().find(matches) else {
+            let Some(entry) = catalogue().chain(proto::problem::restriction_entry()).find(matches) else {
                 bail!("there is no error {query}: `seriatim explain --all` lists all numbers and names");
             };
             vec![entry]
@@ -119,15 +118,8 @@ fn format_catalogue_entry(entry: &CatalogueEntry) -> String {
         describe_consequence(entry),
         entry.grpc_code,
         entry.http_status,
-        second_meaning(entry).map(|text| format!("\n  {text}")).unwrap_or_default()
+        proto::problem::second_meaning(entry).map(|text| format!("\n  {text}")).unwrap_or_default()
     )
-}
-
-/// Returns the meaning that a code has if an issuer's controls caused it.
-fn second_meaning(entry: &CatalogueEntry) -> Option<String> {
-    let (name, meaning, advice) = (RestrictionNotice::NAME, RestrictionNotice::MEANING, RestrictionNotice::ADVICE);
-    (entry.name == "MissingSigner")
-        .then(|| format!("In a receipt, or under the name {name}, this code means that {meaning}. {advice}"))
 }
 
 /// Describes whether a request that failed with this error took effect, and whether it can be retried.

@@ -38,7 +38,7 @@ const ADMIN_GROUPS: CommandGroups = &[
 
 const WALLET_GROUPS: CommandGroups = &[
     ("KEYS AND NAMES", "keygen party name rotate policy request pass"),
-    ("ASSETS AND PAYMENTS", "balance describe issue redeem transfer settle"),
+    ("ASSETS AND PAYMENTS", "balance describe issue redeem transfer settle issuer"),
     ("SWAP BY PROPOSAL", "propose proposals accept reject withdraw expire"),
     ("SWAP IN ONE TRANSACTION", "offer countersign submit outcome"),
     ("HISTORY AND EVIDENCE", "history find terms transaction proof receipt"),

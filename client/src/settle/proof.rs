@@ -106,7 +106,9 @@ impl Account {
             Error::from_problem_kind(
                 ErrorKind::Invalid,
                 ProblemKind::NotFound,
-                "no settlement of this party has the reference: check the reference and its owner. A receiver must name the payer",
+                "no settlement of this party has the reference: check the reference and its owner. A receiver must \
+                 name \
+                 the payer, and a forced transfer's holder the issuer",
             )
         };
         if payer != self.party() && self.lookup_from(reference, payer).await?.is_none() {

@@ -142,8 +142,8 @@ pub fn flag_checks(body: &Body) -> Vec<FlagCheck> {
     pauses.into_iter().chain(holders).filter(|check| seen.insert(check.flag)).collect()
 }
 
-/// Calls `visit` for the holder of each input and output with a value, and for both ends of each leg that is proposed
-/// or settled.
+/// Calls `visit` for the holder of each input and output with a value, and for both ends of each leg that is settled,
+/// or proposed in the asset of an output.
 fn for_each_party(intent: &Intent, visit: &mut dyn FnMut(AssetType, Party, Part, usize)) {
     let movements = match intent {
         Intent::Movements(movements) => movements,
@@ -161,7 +161,11 @@ fn for_each_party(intent: &Intent, visit: &mut dyn FnMut(AssetType, Party, Part,
         visit(contract.asset(), contract.holder(), part, index);
     }
     for (index, entry) in movements.terms.iter().enumerate().filter(|(_, entry)| entry.action != TermsAction::Reject) {
-        for leg in &entry.terms.legs {
+        for leg in entry.terms.legs.iter().filter(|leg| bits_for_asset(&leg.asset).is_some()) {
+            let mut created = movements.outputs.iter().filter_map(Contract::value);
+            if entry.action == TermsAction::Propose && !created.any(|(asset, _)| asset == leg.asset) {
+                continue;
+            }
             visit(leg.asset, leg.payer, Part::Terms, index);
             visit(leg.asset, leg.receiver, Part::Terms, index);
         }

@@ -397,13 +397,24 @@ pub fn find_catalogue_entry(code: u16) -> Option<CatalogueEntry> {
 #[doc(hidden)]
 #[must_use]
 pub fn explain_rejection(rejection: &Rejection) -> Option<CatalogueEntry> {
-    let entry = find_catalogue_entry(rejection.code())?;
+    RestrictionNotice::of(rejection).map_or_else(|| find_catalogue_entry(rejection.code()), |_| restriction_entry())
+}
+
+/// Returns the entry for a rejection that an issuer's controls caused. It shares its code with another entry.
+#[doc(hidden)]
+#[must_use]
+pub fn restriction_entry() -> Option<CatalogueEntry> {
     let (name, meaning, advice) = (RestrictionNotice::NAME, RestrictionNotice::MEANING, RestrictionNotice::ADVICE);
-    Some(if RestrictionNotice::of(rejection).is_some() {
-        CatalogueEntry { name, meaning, advice, ..entry }
-    } else {
-        entry
-    })
+    Some(CatalogueEntry { name, meaning, advice, ..find_catalogue_entry(RestrictionNotice::CODE)? })
+}
+
+/// Returns the other meaning of an entry's code, if it has one.
+#[doc(hidden)]
+#[must_use]
+pub fn second_meaning(entry: &CatalogueEntry) -> Option<String> {
+    let CatalogueEntry { name, meaning, advice, .. } =
+        restriction_entry().filter(|other| other.code == entry.code && other.name != entry.name)?;
+    Some(format!("In a receipt, or under the name {name}, this code means that {meaning}. {advice}"))
 }
 
 impl CatalogueEntry {

@@ -43,6 +43,9 @@ fn a_freeze_is_explained_and_a_forced_transfer_is_labelled() {
             [&refusal["code"], &refusal["name"], &refusal["detail"]],
             [&json!(116), &json!("Restricted"), &json!("116 Restricted: the payer is frozen by the issuer")]
         );
+        let preview = desk.post("settlements?dry_run=true", payment("P", "alice", "bob", "1 COIN")).await;
+        assert_eq!(preview["detail"], refusal["detail"]);
+        assert!(desk.get("errors/116").await["second_meaning"].to_string().contains("has frozen a party"));
         let balances = desk.get("parties/alice/balances").await;
         let restricted = balances.as_array().unwrap().iter().filter(|it| it["restriction"] == "frozen");
         assert_eq!(Vec::from_iter(restricted.map(|it| &it["free"])), ["100 COIN"]);

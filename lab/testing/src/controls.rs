@@ -41,9 +41,12 @@ fn parties_by_asset(intent: &Intent) -> Vec<(AssetType, Party, Part, u16)> {
             let inputs = (0..).zip(inputs).filter_map(|(index, input)| holder(&input.contract, Part::Input, index));
             let outputs = (0..).zip(outputs).filter_map(|(index, output)| holder(output, Part::Output, index));
             let terms = (0..).zip(terms).filter(|(_, entry)| entry.action != TermsAction::Reject);
-            let legs =
-                terms.flat_map(|(index, it)| it.terms.legs.iter().flat_map(move |leg| ends(leg, Part::Terms, index)));
-            inputs.chain(outputs).chain(legs).collect()
+            let has_output = |asset| outputs.clone().any(|(it, ..)| it == asset);
+            let legs = terms.flat_map(|(index, it)| {
+                let legs = it.terms.legs.iter().filter(|leg| it.action == TermsAction::Settle || has_output(leg.asset));
+                legs.flat_map(move |leg| ends(leg, Part::Terms, index))
+            });
+            inputs.chain(outputs.clone()).chain(legs).collect()
         }
     }
 }

@@ -37,12 +37,22 @@ pub struct Powers {
 
 impl Powers {
     /// Adds an allow list.
+    ///
+    /// ```
+    /// # use ledger::controls::Powers;
+    /// assert!(Powers::default().with_allow_list().has_allow_list);
+    /// ```
     #[must_use]
     pub const fn with_allow_list(self) -> Self {
         Self { has_allow_list: true, ..self }
     }
 
     /// Adds forced transfers.
+    ///
+    /// ```
+    /// # use ledger::controls::Powers;
+    /// assert!(Powers::default().with_force().can_force);
+    /// ```
     #[must_use]
     pub const fn with_force(self) -> Self {
         Self { can_force: true, ..self }
@@ -50,6 +60,13 @@ impl Powers {
 
     /// Returns the powers that an issuer's id declares, or `None` if the issuer has no controls. This needs no
     /// connection, and the result never changes.
+    ///
+    /// ```
+    /// # use ledger::controls::Powers;
+    /// # let issuer = ledger::Party::from_bytes([1; 32]);
+    /// let can_take_funds = Powers::of(&issuer).is_some_and(|powers| powers.can_force);
+    /// # assert!(!can_take_funds);
+    /// ```
     #[must_use]
     pub fn of(issuer: &Party) -> Option<Self> {
         ControlledIssuer::of(issuer).map(ControlledIssuer::powers)

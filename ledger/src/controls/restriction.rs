@@ -33,6 +33,11 @@ impl Restriction {
     pub const ALL: [Self; 3] = [Self::Frozen, Self::NotAllowed, Self::Paused];
 
     /// The restriction's name for logs and JSON.
+    ///
+    /// ```
+    /// # use ledger::controls::Restriction;
+    /// assert_eq!(Restriction::NotAllowed.name(), "not_allowed");
+    /// ```
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -52,6 +57,18 @@ impl Restriction {
             Self::NotAllowed => is_holder && issuer.powers().has_allow_list && !has(Control::Allowed(*holder)),
             Self::Paused => has(Control::Paused(asset.symbol)),
         })
+    }
+
+    /// Returns the rejection that this restriction causes for a payer or a receiver of `asset`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rejection(self, asset: &AssetType, is_payer: bool) -> Option<Rejection> {
+        let part = match (self, is_payer) {
+            (Self::Paused, _) => Part::Supply,
+            (_, true) => Part::Input,
+            (_, false) => Part::Output,
+        };
+        Some(Rejection::MissingSigner { party: ControlledIssuer::of_asset(asset)?.controller(), part, index: 0 })
     }
 }
 
@@ -75,6 +92,8 @@ pub struct RestrictionNotice {
 }
 
 impl RestrictionNotice {
+    /// The code of `MissingSigner`.
+    pub const CODE: u16 = 116;
     /// The name that replaces `MissingSigner`.
     pub const NAME: &str = "Restricted";
     /// The meaning that replaces that of `MissingSigner`.
@@ -83,6 +102,12 @@ impl RestrictionNotice {
     /// The remedy.
     pub const ADVICE: &str =
         "Nothing was moved. Ask the asset's issuer to lift the restriction, and then repeat the call.";
+
+    /// Returns the name of any rejection, as users see it.
+    #[must_use]
+    pub fn name_of(rejection: &Rejection) -> &'static str {
+        Self::of(rejection).map_or(rejection.name(), |_| Self::NAME)
+    }
 
     /// Returns the notice for a rejection, if controls caused it.
     #[must_use]
@@ -190,7 +215,13 @@ fn controlled_movements(intent: &Intent) -> Vec<Movement> {
                 contract.value().into_iter().for_each(|(asset, _)| add(asset, contract.holder(), part, index));
             }
             for (index, entry) in terms.iter().enumerate().filter(|(_, entry)| entry.action != TermsAction::Reject) {
-                entry.terms.legs.iter().flat_map(ends).for_each(|(asset, party)| add(asset, party, Part::Terms, index));
+                // A proposal's other assets wait for the settlement, or anyone could use it to test a party for a
+                // freeze.
+                let is_funded = |leg: &&Leg| outputs.iter().any(|it| it.value().is_some_and(|it| it.0 == leg.asset));
+                let legs =
+                    entry.terms.legs.iter().filter(|leg| ControlledIssuer::of_either_role(&leg.asset.issuer).is_some());
+                let legs = legs.filter(|leg| entry.action == TermsAction::Settle || is_funded(leg));
+                legs.flat_map(ends).for_each(|(asset, party)| add(asset, party, Part::Terms, index));
             }
         }
         Intent::Command(command) => {

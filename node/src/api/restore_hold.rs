@@ -285,8 +285,7 @@ fn blocked_parties_warning(hold: &RestoreHold) -> Option<String> {
         let others = if issuers.len() > 1 { format!(" and of {} more", issuers.len() - 1) } else { String::new() };
         format!(
             "the assets of the issuer {}{others} are blocked, because the restore may have undone a freeze or a \
-             pause: once \
-             an issuer's controller has checked its lists, run `seriatim admin resume --unblock ISSUER`",
+             pause: once its controller has checked its lists, run `seriatim admin resume --unblock ISSUER`",
             first.address()
         )
     });

@@ -6,6 +6,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use checker::commands::{self, SelectablePosition};
 use checker::{Chunk, Entry, Touched, rules};
+use ledger::controls::RestrictionNotice;
 use ledger::{
     AssetType, AtomicGroupId, Command, Contract, Input, Intent, Limits, LogTime, Movements, OutputId, RecordedOutcome,
     Rejection, TransactionId, Unlock,
@@ -17,7 +18,7 @@ use crate::pattern::{AccessRole, ExpiryViolation, GroupCompleteness};
 pub(crate) fn outcome_name(entry: &Entry) -> &'static str {
     match &entry.outcome {
         RecordedOutcome::Committed { .. } => "committed",
-        RecordedOutcome::Rejected(reason) => reason.name(),
+        RecordedOutcome::Rejected(reason) => RestrictionNotice::name_of(reason),
     }
 }
 

@@ -13,6 +13,7 @@ use client::verdict::{
 use client::{AddressBook, InvalidProof, TrustedNodes, quoted_text, visible_text, with_decimals};
 use desk_engine::format_rfc3339;
 use ledger::books::hold::without_hold_marker_leg;
+use ledger::controls::RestrictionNotice;
 use ledger::receipt::ReceiptFault;
 use ledger::{AssetType, EventKind, Head, Leg, Party, Quantity, RecordedOutcome, SignedHead};
 use serde_json::{Value, json};
@@ -194,7 +195,7 @@ impl<'a> VerificationReport<'a> {
                 format!(
                     "failed: the ledger rejected the transaction, which had no effect ({} {})",
                     reason.code(),
-                    reason.name()
+                    RestrictionNotice::name_of(reason)
                 )
             }
             (_, None) => "committed: the transaction took effect, but the file does not show what it does".to_owned(),

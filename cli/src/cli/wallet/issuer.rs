@@ -9,7 +9,8 @@ mod lists;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use client::AddressBook;
+use client::{AddressBook, Client, Consistency, UndescribedUse};
+use ledger::AssetType;
 use ledger::controls::{ControlledIssuer, Powers};
 use serde_json::json;
 
@@ -65,4 +66,15 @@ fn powers_json(party: ledger::Party) -> serde_json::Value {
         "has_allow_list": powers.has_allow_list,
         "can_force": powers.can_force,
     })
+}
+
+/// Refuses an asset that was neither described nor issued, because its symbol is probably mistyped.
+async fn require_known_asset(client: &Client, asset: &AssetType) -> anyhow::Result<()> {
+    let status = client.asset_status(asset, Consistency::Linearizable).await?;
+    anyhow::ensure!(
+        status.description.is_some() || status.undescribed_use != UndescribedUse::Unused,
+        "the issuer has neither described nor issued {}: check the symbol, which is case-sensitive",
+        asset.symbol
+    );
+    Ok(())
 }

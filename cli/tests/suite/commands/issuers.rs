@@ -41,14 +41,19 @@ async fn the_commands_of_the_issuer_guide_work() {
     let (has_succeeded, printed) =
         shell.run(&format!("set -e{}", script.replace("request sign", "request sign --yes")));
     assert!(has_succeeded, "{printed}");
-    for expected in ["frozen by the issuer", "forced by the issuer", "2 holders of 1000.00 USD@mint", "unfreeze alice"]
-    {
+    for expected in [
+        "frozen by the issuer",
+        "forced by the issuer",
+        "2 holders of 1000.00 USD@mint",
+        "would freeze bob",
+        "unfreeze alice",
+    ] {
         assert!(printed.contains(expected), "{expected}: {printed}");
     }
     for encoding in ["FROZEN", "LISTED", "grant", "MissingSigner"] {
         assert!(!printed.contains(encoding), "{encoding}: {printed}");
     }
-    shell.assert_script("cat holders.csv => ,alice,750.00,0.00,frozen");
+    shell.assert_script("cat holders.csv => ,alice,650.00,0.00,frozen");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -58,9 +63,9 @@ async fn the_wallet_explains_restrictions_and_refuses_mistakes() {
     let old = format!("--endpoint {}", old.address(1));
     shell.assert_script(&format!(
         r#"w mint issuer create --controller compliance.party --allow-list --forced-transfers => created the issuer
-        w mint issuer create --controller compliance.party !> other options
+        w mint issuer create --controller compliance.party !> other keys or options
         w alice issuer create --controller other.party !> can never gain controls
-        w bob issue BOND 1 {old} && w early issuer create --controller late.party {old} !> need protocol version 13
+        w bob issue BOND 1 {old} && w early issuer create --controller late.party {old} !> protocol 13
         w nobody issuer powers COIN@mint --tls-ca missing => allows only listed holders
         w nobody issuer powers alice => has no controls
         w alice transfer carol 1.00 COIN@mint !> the receiver is frozen by the issuer, or is not on its allow list
@@ -70,6 +75,9 @@ async fn the_wallet_explains_restrictions_and_refuses_mistakes() {
         w alice history > seen && w alice balance >> seen && ! grep -e FROZEN -e LISTED -e grant seen
         w compliance issuer pause coin !> case-sensitive
         w compliance issuer pause COIN && w mint issue COIN 1.00 !> paused by the issuer
+        w mint issuer holders CION !> neither described nor issued
+        w compliance issuer unfreeze bob => bob is already unfrozen
+        seriatim explain restricted => has frozen a party
         w mint issuer freeze bob !> not a controller
         w compliance issuer freeze mint !> pause its asset
         w compliance transfer bob 1.00 COIN@mint !> controller
@@ -106,11 +114,15 @@ async fn sync_reads_lists_as_people_save_them_and_changes_nothing_if_a_row_is_un
         r"printf 'party,status\nalice,frozen\nbobb,allowed\n' > bad && w compliance issuer sync bad --yes !> line 3
         printf 'party,status\nalice,maybe\n' > bad && w compliance issuer sync bad --yes !> must be `frozen` or `allowed`
         echo alice > bad && w compliance issuer sync bad --yes !> no `status` column
+        w open issuer create --controller watch.party && echo bob > plain && w watch issuer sync plain => froze bob
+        printf 'party,frozen\nalice,1\nbob,0\n' > bad && w watch issuer sync bad !> no `status` column
+        printf 'party,match\nalice,Yes\nbob,No\n' > bad && w watch issuer sync bad !> no `status` column
         : > bad && w compliance issuer sync bad --yes !> empty
         w compliance issuer sync list => froze alice
         w compliance issuer lists --csv > saved && w compliance issuer sync saved => nothing to change
         echo party,status > none && w compliance issuer sync none !> would remove 4 of the 4
-        w compliance issuer sync none --yes && w compliance issuer lists => no party is frozen",
+        w compliance issuer sync none --yes && w compliance issuer lists => no party is frozen
+        w compliance issuer sync saved => allowed alice",
     );
 }
 
@@ -149,8 +161,9 @@ async fn a_private_ledger_shows_holders_and_lists_only_to_the_issuer_its_control
         "w compliance issuer allow carol && w alice transfer carol 10.00 COIN@mint && w compliance issuer freeze carol bob
         w carol balance => frozen by the issuer
         w bob history --json > seen && ! grep $(w carol party --json | grep -o '[0-9a-f]\\{64\\}') seen
-        w alice issuer holders COIN@mint !> the ledger is private
-        w alice issuer lists mint !> the ledger is private
+        w eve keygen && w eve issue E 1 && w eve propose carol 1 E 1.00 COIN@mint => committed
+        w alice issuer holders COIN@mint !> only the issuer
+        w alice issuer lists mint !> only the issuer
         w mint issuer holders COIN => 3 holders of 200.00
         w compliance issuer holders COIN && w mint issuer lists => frozen   carol
         w nobody issuer holders COIN@mint --tls-certificate $TLS/auditor.crt --tls-key $TLS/auditor.key => 3 holders

@@ -201,12 +201,12 @@ async fn a_restore_to_before_a_freeze_blocks_the_issuers_assets_until_an_operato
     let assert_payments_fail = async |expected| {
         let accept = format!("bob.key accept {}", proposal["terms"]["id"].as_str().unwrap());
         for line in [format!("alice.key transfer {bob} 1 COIN@{issuer}"), accept] {
-            let output = try_run(&runner, 'd', &format!("wallet --timeout 3s --key {line}")).await;
+            let output = try_run(&runner, 'd', &format!("wallet --key {line}")).await;
             let printed = format!("{}{}", String::from_utf8_lossy(&output.stdout), stderr_text(&output));
             assert!(!output.status.success() && printed.contains(expected), "{line}: {printed}");
         }
     };
-    assert_payments_fail("is blocked").await;
+    assert_payments_fail("its assets are blocked").await;
     run_json(&runner, 'd', &format!("wallet --key bob.key transfer {alice} 1 BOND")).await;
     run_json(&runner, 'd', &freeze).await;
     run_json(&runner, 'd', &format!("admin resume --unblock {issuer}")).await;

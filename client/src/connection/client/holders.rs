@@ -68,6 +68,16 @@ impl Client {
         }
     }
 
+    /// Returns whether a control is in force.
+    ///
+    /// # Errors
+    /// If the client may not read the controller's lists, or no node responds.
+    #[compiled_once]
+    pub async fn has_control(&self, issuer: ControlledIssuer, control: Control) -> Result<bool, Problem> {
+        let flag = issuer.flag(control);
+        Ok(self.outputs_of_holder(&flag.asset, flag.owner).await?.iter().any(|it| it.contract == flag.grant()))
+    }
+
     /// Returns a holder's outputs in a controlled asset or a list. Outputs that change during the read may be missing.
     pub(crate) async fn outputs_of_holder(&self, asset: &AssetType, holder: Party) -> Result<Vec<LiveOutput>, Problem> {
         let (mut outputs, mut next) = (Vec::new(), Some(Bytes::new()));

@@ -140,7 +140,8 @@ fn depends_on_ledger_state(rejection: &Rejection) -> bool {
 
 impl Display for EngineError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} {}: {}", self.code(), self.name(), self.detail())
+        let (prefix, detail) = (format!("{} {}: ", self.code(), self.name()), self.detail());
+        write!(formatter, "{prefix}{}", detail.strip_prefix(&prefix).unwrap_or(&detail))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The commands with which a controller changes its lists and pauses assets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -21,6 +21,8 @@ use crate::cli::progress;
 
 /// The number of changes from which a progress bar is shown.
 const CHANGES_WITH_PROGRESS_MIN: usize = 100;
+/// The number of changes from which their totals are printed.
+const CHANGES_WITH_TOTALS_MIN: usize = 10;
 
 #[derive(Debug, clap::Subcommand)]
 pub(in crate::cli::wallet) enum ControlCommand {
@@ -88,7 +90,14 @@ impl WalletSession {
             ControlCommand::Sync { file, dry_run } => return self.sync(issuer, &file, dry_run).await,
         };
         changes.iter().try_for_each(|(control, _)| issuer.check(*control)).map_err(Error::msg)?;
-        self.change_controls(issuer, &Vec::from_iter(changes), false).await
+        let mut needed = Vec::new();
+        for change @ (control, is_set) in changes {
+            match is_set || self.client.has_control(issuer, control).await? {
+                true => needed.push(change),
+                false => eprintln!("{} is already {}", subject_text(&self.address_book, control), verbs(change)[2]),
+            }
+        }
+        self.change_controls(issuer, &needed, false).await
     }
 
     /// Refuses a symbol that is neither used nor paused, because a typing error would leave the real asset running.
@@ -101,13 +110,9 @@ impl WalletSession {
             ControlledIssuer::of_asset(&asset) == Some(issuer),
             "this controller has no power over {asset}: check --key"
         );
-        let status = self.client.asset_status(&asset, client::Consistency::Linearizable).await?;
-        let is_unused = status.description.is_none() && status.undescribed_use == client::UndescribedUse::Unused;
-        ensure!(
-            !is_unused || self.client.restriction(&asset, issuer.party()).await?.is_some(),
-            "the issuer has neither described nor issued {}: check the symbol, which is case-sensitive",
-            asset.symbol
-        );
+        if !self.client.has_control(issuer, Control::Paused(asset.symbol)).await? {
+            super::require_known_asset(&self.client, &asset).await?;
+        }
         Ok(asset.symbol)
     }
 
@@ -117,14 +122,17 @@ impl WalletSession {
         let frozen = self.client.control_list(issuer, Control::Frozen).await?;
         let allowed = self.client.control_list(issuer, Control::Allowed).await?;
         let with_status =
-            |status| wanted.iter().filter(|(_, it)| **it == status).map(|(party, _)| *party).collect::<BTreeSet<_>>();
+            |status| wanted.iter().filter(|(_, it)| *it == status).map(|(party, _)| *party).collect::<BTreeSet<_>>();
         let (to_freeze, mut to_allow) = (with_status(Status::Frozen), with_status(Status::Allowed));
         to_allow.retain(|_| issuer.powers().has_allow_list);
         // Restrictions come first, so that an interrupted run errs on their side. A frozen party keeps its place on the
         // allow list.
         let mut changes = Vec::from_iter(to_freeze.difference(&frozen).map(|party| (Control::Frozen(*party), true)));
         changes.extend(
-            allowed.iter().filter(|party| !wanted.contains_key(party)).map(|party| (Control::Allowed(*party), false)),
+            allowed
+                .iter()
+                .filter(|party| !to_allow.contains(party) && !to_freeze.contains(party))
+                .map(|party| (Control::Allowed(*party), false)),
         );
         changes.extend(to_allow.difference(&allowed).map(|party| (Control::Allowed(*party), true)));
         changes.extend(frozen.difference(&to_freeze).map(|party| (Control::Frozen(*party), false)));
@@ -192,10 +200,18 @@ impl WalletSession {
             println!("nothing to change");
         } else {
             for change in changes {
-                let ([verb, done], subject) = (verbs(*change), subject_text(&self.address_book, change.0));
+                let ([verb, done, _], subject) = (verbs(*change), subject_text(&self.address_book, change.0));
                 println!(
                     "{}",
                     if outcome == "dry_run" { format!("would {verb} {subject}") } else { format!("{done} {subject}") }
+                );
+            }
+            if changes.len() >= CHANGES_WITH_TOTALS_MIN {
+                let mut counts = BTreeMap::<_, usize>::new();
+                changes.iter().for_each(|change| *counts.entry(verbs(*change)[0]).or_default() += 1);
+                eprintln!(
+                    "in total: {}",
+                    Vec::from_iter(counts.iter().map(|(verb, count)| format!("{verb} {count}"))).join(", ")
                 );
             }
         }
@@ -214,15 +230,15 @@ pub(in crate::cli::wallet) fn describe_control(
     format!("{} {} {scope} the issuer {issuer}", verbs(change)[0], subject_text(book, change.0))
 }
 
-/// Returns the command's name and its past tense.
-const fn verbs(change: ControlChange) -> [&'static str; 2] {
+/// Returns the command's name, its past tense, and the resulting state.
+const fn verbs(change: ControlChange) -> [&'static str; 3] {
     match change {
-        (Control::Frozen(_), true) => ["freeze", "froze"],
-        (Control::Frozen(_), false) => ["unfreeze", "unfroze"],
-        (Control::Allowed(_), true) => ["allow", "allowed"],
-        (Control::Allowed(_), false) => ["disallow", "disallowed"],
-        (Control::Paused(_), true) => ["pause", "paused"],
-        (Control::Paused(_), false) => ["resume", "resumed"],
+        (Control::Frozen(_), true) => ["freeze", "froze", "frozen"],
+        (Control::Frozen(_), false) => ["unfreeze", "unfroze", "unfrozen"],
+        (Control::Allowed(_), true) => ["allow", "allowed", "on the allow list"],
+        (Control::Allowed(_), false) => ["disallow", "disallowed", "off the allow list"],
+        (Control::Paused(_), true) => ["pause", "paused", "paused"],
+        (Control::Paused(_), false) => ["resume", "resumed", "running"],
     }
 }
 

@@ -59,7 +59,7 @@ impl CreateArguments {
             let mut file = if path.exists() { PartyFile::load(path)? } else { new_party_file(party, source) };
             ensure!(
                 file.party == party,
-                "{} was created with other options: repeat those, or choose a new name",
+                "{} belongs to an issuer with other keys or options: repeat those, or choose a new name",
                 path.display()
             );
             file.ledger.get_or_insert(cluster);

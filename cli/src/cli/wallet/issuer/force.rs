@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use client::write::{ForceStep, ForcedTransfer};
 use client::{AccountFault, Consistency, DecimalAmount, ReferenceForms};
+use ledger::controls::ControlledIssuer;
 
 use super::super::arguments::ReferenceOption;
 use super::super::keyring::{KeyFiles, Keyring};
@@ -35,12 +36,12 @@ impl WalletSession {
     pub(in crate::cli::wallet) async fn force(&self, arguments: ForceArguments) -> anyhow::Result<ExitCode> {
         let ForceArguments { from, to, quantity, asset, reference, controller } = arguments;
         let (holder, receiver) = (self.address_book.party(&from)?, self.address_book.party(&to)?);
-        let transfer =
-            ForcedTransfer::new(self.resolve_leg(holder, receiver, &quantity, self.resolve_asset(&asset)?).await?)?;
+        let asset = self.resolve_asset(&asset)?;
         ensure!(
-            transfer.issuer().party() == self.keys.party(),
+            asset.issuer == self.keys.party() && ControlledIssuer::of_controller(&asset.issuer).is_none(),
             "only the asset's issuer can force a transfer: pass its party file with --key"
         );
+        let transfer = ForcedTransfer::new(self.resolve_leg(holder, receiver, &quantity, asset).await?)?;
         let option = ReferenceOption { reference: Some(reference) };
         self.require_unused_reference(&option, &transfer.content()).await?;
         let reference = option.for_new()?.context("the transfer needs a reference")?;

@@ -1,6 +1,6 @@
 //! Reads the file of `wallet issuer sync`. Any row that is not understood makes the whole file unusable.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 
@@ -30,8 +30,9 @@ const PARTY_HEADINGS: [&str; 11] = [
 const STATUS_HEADINGS: [&str; 4] = ["status", "state", "restriction", "list"];
 const FROZEN_WORDS: [&str; 4] = ["frozen", "freeze", "blocked", "sanctioned"];
 const ALLOWED_WORDS: [&str; 5] = ["allowed", "allow", "approved", "active", "unfrozen"];
+const ANSWER_WORDS: [&str; 6] = ["yes", "no", "y", "n", "true", "false"];
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Status {
     Frozen,
     Allowed,
@@ -41,7 +42,7 @@ pub(super) fn read(
     path: &Path,
     book: &AddressBook,
     issuer: ControlledIssuer,
-) -> anyhow::Result<BTreeMap<Party, Status>> {
+) -> anyhow::Result<BTreeSet<(Party, Status)>> {
     let mut bytes = Vec::new();
     let length = std::fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     ensure!(
@@ -59,6 +60,11 @@ pub(super) fn read(
         .enumerate()
         .filter_map(|(index, (_, cells))| Some((index, find_column(cells, &PARTY_HEADINGS)?)))
         .next();
+    // A file that decides in some other column must not be read as a list of parties to freeze.
+    let is_decision =
+        |cell: &String| parse_status(cell).is_some() || ANSWER_WORDS.contains(&cell.to_lowercase().as_str());
+    let has_statuses =
+        rows[header.map_or(0, |(index, _)| index)..].iter().flat_map(|(_, cells)| cells).any(is_decision);
     let (party_column, status_column, rows) = match header {
         Some((index, column)) => (column, find_column(&rows[index].1, &STATUS_HEADINGS), &rows[index + 1..]),
         None => (
@@ -68,30 +74,22 @@ pub(super) fn read(
         ),
     };
     if status_column.is_none() {
-        let has_statuses = rows.iter().flat_map(|(_, cells)| cells).any(|cell| parse_status(cell).is_some());
         ensure!(
             !has_statuses && !issuer.powers().has_allow_list,
             "it has no `status` column: add one that says `frozen` or `allowed`"
         );
     }
-    let (mut statuses, mut faults) = (BTreeMap::new(), Vec::new());
+    let (mut statuses, mut faults) = (BTreeSet::new(), Vec::new());
     for (line, cells) in rows {
         let cell = |column: usize| cells.get(column).map_or("", String::as_str);
         let mut add = || {
+            ensure!(!cell(party_column).is_empty(), "the party is missing");
             let party = book.party(cell(party_column))?;
             issuer.check(Control::Frozen(party)).map_err(Error::msg)?;
             let text = status_column.map_or(FROZEN_WORDS[0], cell);
             let status = parse_status(text)
                 .with_context(|| format!("the status {} must be `frozen` or `allowed`", quoted_text(text)))?;
-            // A party that is both allowed and frozen is frozen.
-            statuses
-                .entry(party)
-                .and_modify(|it| {
-                    if status == Status::Frozen {
-                        *it = status
-                    }
-                })
-                .or_insert(status);
+            statuses.insert((party, status));
             anyhow::Ok(())
         };
         faults.extend(add().err().map(|fault| format!("\n  line {line}: {fault}")));

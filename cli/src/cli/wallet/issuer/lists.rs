@@ -9,6 +9,7 @@ use desk_engine::CsvWriter;
 use ledger::books::AssetBalance;
 use ledger::controls::{Control, ControlledIssuer, Restriction};
 use ledger::{AssetType, Party};
+use proto::{Problem, ProblemKind};
 use serde_json::json;
 
 use super::super::history::format_log_time;
@@ -69,7 +70,7 @@ impl ListQuery {
                 )
             })
         };
-        match self {
+        let result = match self {
             Self::Holders { asset, .. } => {
                 let asset = match book.asset(&asset) {
                     Err(NameFault::NoIssuer(symbol)) => AssetType { issuer: issuer_of(own?)?.party(), symbol },
@@ -80,14 +81,22 @@ impl ListQuery {
             Self::Lists { issuer, .. } => {
                 print_lists(client, book, issuer_of(issuer.map_or(own, |name| Ok(book.party(&name)?))?)?, format).await
             }
-        }?;
-        Ok(ExitCode::SUCCESS)
+        };
+        result.map(|()| ExitCode::SUCCESS).map_err(|fault| match fault.downcast_ref() {
+            Some(Problem { kind: ProblemKind::Unauthenticated, .. }) => {
+                fault.context("only the issuer, its controller and auditors can read this")
+            }
+            _ => fault,
+        })
     }
 }
 
 async fn print_holders(client: &Client, book: &AddressBook, asset: AssetType, format: Format) -> anyhow::Result<()> {
     let ((rows, head), names) =
         (client.holders(&asset).await?, NameFormatter::for_assets(client, book, [asset]).await?);
+    if rows.is_empty() {
+        super::require_known_asset(client, &asset).await?;
+    }
     let mut supply = AssetBalance::default();
     rows.values().for_each(|(balance, _)| supply += *balance);
     let amounts =
@@ -166,8 +175,7 @@ async fn print_lists(
 ) -> anyhow::Result<()> {
     let frozen = client.control_list(issuer, Control::Frozen).await?;
     let allowed = client.control_list(issuer, Control::Allowed).await?;
-    let rows =
-        frozen.iter().map(|party| (party, "frozen")).chain(allowed.difference(&frozen).map(|party| (party, "allowed")));
+    let rows = frozen.iter().map(|party| (party, "frozen")).chain(allowed.iter().map(|party| (party, "allowed")));
     match format {
         Format::Json => {
             let [frozen, allowed] =
