@@ -99,9 +99,31 @@ pub(crate) fn catalogue_entry_for(fault: &anyhow::Error) -> Option<CatalogueEntr
     code.and_then(find_catalogue_entry)
 }
 
+/// The context of an error that states its cause and remedy in the command's own terms. It replaces the error's text in
+/// a terminal, and JSON omits it.
+#[derive(Debug)]
+pub(crate) struct Summary(pub(crate) String);
+
+impl std::fmt::Display for Summary {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+/// Formats the error with which a command exits.
+pub(crate) fn format_failure(error: &anyhow::Error) -> String {
+    match (error.downcast_ref::<Summary>(), catalogue_entry_for(error)) {
+        (Some(summary), Some(entry)) => format!("{summary} ({} {})", entry.code, entry.name),
+        (Some(summary), None) => summary.to_string(),
+        (None, Some(entry)) => format!("{}\n  What to do: {}", format_with_causes(error), entry.advice),
+        (None, None) => format_with_causes(error),
+    }
+}
+
 /// Formats an error followed by its causes, omitting causes that the message already contains.
 pub(crate) fn format_with_causes(error: &anyhow::Error) -> String {
-    let messages = error.chain().map(ToString::to_string);
+    let summary = error.downcast_ref::<Summary>().map(ToString::to_string);
+    let messages = error.chain().map(ToString::to_string).filter(|message| Some(message) != summary.as_ref());
     messages
         .reduce(|text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
         .map(|text| shorten_message(text, ERROR_LIST_BYTES_MAX))
@@ -160,7 +182,6 @@ pub(crate) fn markdown(entries: &[CatalogueEntry]) -> String {
          Use this page to look up what an error means, whether a retry is safe, and how to fix it.\n\
          `seriatim explain CODE` prints the same information for one error.\n\
          Every error has a number, which is never reused.\n\
-         In errors 200 to 299, \"the order\" means the log, and a \"place in the order\" is a log position.\n\
          Error 116 also reports a freeze, a pause or an allow list, under the name `Restricted`: see\n\
          [Issuer controls](../applications/issuers.md).\n\n\
          * **Below 300:** the transaction broke a ledger rule. Every replica reports the same error.\n\

@@ -34,7 +34,7 @@ use serde_json::json;
 use super::endpoints::Endpoints;
 use super::explain;
 use arguments::{PartyFormat, WalletCommand};
-use interruption::SubmissionProgress;
+use interruption::{SubmissionProgress, first_contact};
 use issuer::IssuerCommand;
 use keyring::{KeyFiles, Keyring};
 use policy::{PolicyCommand, UnknownChangeOutcome};
@@ -118,7 +118,7 @@ async fn dispatch(arguments: WalletArguments, progress: SubmissionProgress) -> a
         // Determine the party before connecting, so that a missing key is reported without waiting for a node.
         party.map_or_else(|| files.party(), Ok)?;
         let client = connect()?;
-        let keys = Box::pin(Keyring::open(&client, files, party, consistency)).await?;
+        let keys = first_contact(Box::pin(Keyring::open(&client, files, party, consistency))).await?;
         anyhow::Ok((client, keys))
     };
     let session = async |party: Option<Party>| {

@@ -125,7 +125,7 @@ problems! {
     307 BadRequest (Never, None, InvalidArgument, 400) => "Correct the listed fields.";
     /// The requested history has been pruned, or lies beyond the end of the log.
     308 PositionUnavailable (Never, None, OutOfRange, 410) => "Start from the earliest batch given in the error, or reread the holdings and subscribe from their head. \
-         `seriatim backups find` gets the receipt or proof of a pruned transaction from the archive.";
+         `seriatim backup find` gets the receipt or proof of a pruned transaction from the archive.";
     /// The node did not catch up with the requested state in time.
     309 StaleRead (Elsewhere, None, Unavailable, 503) => "Query another node, increase the timeout, or use a weaker consistency level.";
     /// The requested change would endanger the cluster.

@@ -87,7 +87,7 @@ impl Api {
             Ok(earliest) if earliest > 1 => {
                 let message = format!(
                     "{}, or it has been pruned: history begins with batch {earliest}. To search the archive, run \
-                     `seriatim backups find REPOSITORY {id}`",
+                     `seriatim backup find REPOSITORY {id}`",
                     not_found.message
                 );
                 Problem { message, earliest_batch: Some(earliest), ..not_found }

@@ -455,7 +455,7 @@ fn applied_decision(
         MemberResult::ValidityTooLong { latest } => validity_too_long_decision(member, *latest),
         MemberResult::Forgotten => {
             let message = "the transaction expired before the retained history begins, so any outcome has been pruned. \
-                 `seriatim backups find` looks it up in the archive";
+                 `seriatim backup find` looks it up in the archive";
             Some(Decision::Unknown(Problem::new(ProblemKind::PositionUnavailable, message).with_unknown_outcome()))
         }
         MemberResult::Sequenced(record) => {

@@ -1,4 +1,4 @@
-//! `seriatim verify backup`: checks that a backup is complete and consistent, without a running node.
+//! `seriatim backup verify`: checks that a backup is complete and consistent, without a running node.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -24,9 +24,9 @@ use crate::cli::trust::{check_ledger_name, print_fault};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  seriatim verify backup /backups/monday
+  seriatim backup verify /backups/monday
   # also checks the trust file's keys and latest head
-  seriatim verify backup /backups/monday --trust trust.toml
+  seriatim backup verify /backups/monday --trust trust.toml
 
 Exit codes: 0 the backup is complete and consistent, 1 it is not. With --json, the `fault` field
 gives the reason.")]

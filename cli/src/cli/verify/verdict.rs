@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use super::expectation::ExpectationArguments;
 use super::trust::TrustContext;
 use crate::cli::naming::{FORCED_LABEL, NameFormatter};
+use crate::cli::text::format_count;
 
 impl KeySource for TrustContext {
     fn nodes_for(&mut self, head: &SignedHead) -> Result<TrustedNodes, String> {
@@ -339,21 +340,28 @@ fn print_transaction(transaction: &VerifiedTransaction, ledger: &str) {
     };
     println!("proved: transaction {} {outcome}", record.transaction);
     println!(
-        "  as number {} of ledger {}, at {}",
+        "  at log position {} of ledger {}, at {}",
         record.sequence,
         quoted_text(ledger),
         format_rfc3339(record.log_time)
     );
-    println!("  in the log of {} transactions with root {}", head.size, head.log_root);
-    println!("  signed by {} of the {} named nodes", transaction.signatures, transaction.nodes.keys.len());
+    println!("  in a log of {}, with root {}", format_count(head.size, "transaction"), head.log_root);
+    println!(
+        "  signed by {} of {}",
+        transaction.signatures,
+        format_count(transaction.nodes.keys.len(), "trusted node")
+    );
     if let Some(received) = &transaction.transaction {
         match received.policy_change() {
             Some(signed) => println!("  as a change to the signing policy of {}", signed.change.party.address()),
-            None => println!("  with the signatures of all its signers ({})", received.signature_count()),
+            None => println!(
+                "  authorised by all its signers, with {}",
+                format_count(received.signature_count(), "signature")
+            ),
         }
     }
     if transaction.provers_trusted > 0 {
         let (proved_count, trusted_count) = (transaction.provers.len(), transaction.provers_trusted);
-        println!("  in a batch that {proved_count} of the {trusted_count} named provers proved");
+        println!("  attested by {proved_count} of {}", format_count(trusted_count, "trusted prover"));
     }
 }

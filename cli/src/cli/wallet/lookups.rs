@@ -29,7 +29,7 @@ pub(super) async fn print_transaction(client: &Client, id: &TransactionId) -> an
         let pruned_until = history::format_log_time(status.forgotten_until);
         eprintln!(
             "the transaction never entered the log, or was pruned: the ledger no longer retains transactions \
-             that expired by {pruned_until}. `seriatim backups find` gets a pruned transaction from the archive"
+             that expired by {pruned_until}. `seriatim backup find` gets a pruned transaction from the archive"
         );
     }
     Ok(if status.sequenced.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

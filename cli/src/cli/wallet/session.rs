@@ -9,8 +9,8 @@ use anyhow::{Context, bail};
 use client::strategy::Request;
 use client::write::{Content, Write};
 use client::{
-    Account, AccountFault, AddressBook, Client, Consistency, DecimalAmount, NameFault, Outcome, Proposal, Signer,
-    Total, with_decimals,
+    Account, AddressBook, Client, Consistency, DecimalAmount, NameFault, Outcome, Proposal, Signer, Total,
+    with_decimals,
 };
 use ledger::books::hold::without_hold_marker_leg;
 use ledger::controls::{Flag, RestrictionNotice};
@@ -147,7 +147,7 @@ impl WalletSession {
                 let write = Write::accept(proposal.clone(), &self.keys.party(), self.client.now());
                 let outcome = self.write(write, &reference_option).await?;
                 let code = self.print_outcome(&outcome, None)?;
-                self.print_legs("settled", &outcome, &proposal.terms).await;
+                self.print_legs("settled", &outcome, &proposal.terms.legs).await;
                 Ok(code)
             }
             WalletCommand::Reject { terms } => {
@@ -203,9 +203,14 @@ impl WalletSession {
     /// has decimals, because scripts rely on that.
     async fn resolve_quantity(&self, amount: &DecimalAmount, asset: &AssetType) -> anyhow::Result<Quantity> {
         let decimals = fetch_asset_description(&self.client, asset).await?.map(|described| described.decimals);
-        let quantity = amount
-            .quantity(decimals.filter(|_| amount.has_point()))
-            .with_context(|| format!("the amount of {}", asset.symbol))?;
+        let quantity = amount.quantity(decimals.filter(|_| amount.has_point())).with_context(|| {
+            match decimals.is_none() && asset.issuer == self.keys.party() {
+                true => {
+                    format!("the amount of this party's own {0} (for another issuer's, write {0}@ISSUER)", asset.symbol)
+                }
+                false => format!("the amount of {}", asset.symbol),
+            }
+        })?;
         if let Some(decimals @ 1..) = decimals.filter(|_| self.should_warn_of_minor_unit_amounts && !amount.has_point())
         {
             let (exact, symbol) = (with_decimals(&quantity, decimals), asset.symbol);
@@ -306,7 +311,10 @@ impl WalletSession {
                 self.client.prepare_command(Command::Transfer { asset, from, to, quantity }, reference).await?;
             return self.prepare_request(RequestedOperation::Transactions(vec![command.body().clone()])).await;
         }
-        self.print_outcome(&self.write(Write::pay(leg), reference_option).await?, None)
+        let outcome = self.write(Write::pay(leg), reference_option).await?;
+        let code = self.print_outcome(&outcome, None)?;
+        self.print_legs("settled", &outcome, &[leg]).await;
+        Ok(code)
     }
 
     async fn propose(
@@ -333,7 +341,7 @@ impl WalletSession {
             println!("terms {}", terms.id());
         }
         let code = self.print_outcome(&outcome, Some(&terms))?;
-        self.print_legs("proposed", &outcome, &terms).await;
+        self.print_legs("proposed", &outcome, &terms.legs).await;
         Ok(code)
     }
 
@@ -346,16 +354,13 @@ impl WalletSession {
     }
 
     /// Lists the legs of a committed transaction on standard error, because scripts parse the standard output.
-    async fn print_legs(&self, verb: &str, outcome: &Outcome, terms: &Terms) {
+    pub(super) async fn print_legs(&self, verb: &str, outcome: &Outcome, legs: &[Leg]) {
         if let (Outcome::Committed { record, .. }, false) = (outcome, self.is_json_output)
             && let Ok(naming) =
-                NameFormatter::for_assets(&self.client, &self.address_book, terms.legs.iter().map(|leg| leg.asset))
-                    .await
+                NameFormatter::for_assets(&self.client, &self.address_book, legs.iter().map(|leg| leg.asset)).await
         {
-            let legs: String = without_hold_marker_leg(&terms.legs)
-                .iter()
-                .map(|leg| format!("\n    {}", naming.format_leg(leg)))
-                .collect();
+            let legs: String =
+                without_hold_marker_leg(legs).iter().map(|leg| format!("\n    {}", naming.format_leg(leg))).collect();
             eprintln!("{verb} at log position {}:{legs}", record.sequence);
         }
     }
@@ -451,11 +456,9 @@ impl WalletSession {
                      the clock, list at least two nodes in --endpoint, or set SERIATIM_MAX_CLOCK_SKEW"
                 )
             }
-            Outcome::Rejected { rejection, .. } if RestrictionNotice::of(rejection).is_some() => {
-                bail!("rejected: {rejection}. {}", RestrictionNotice::ADVICE)
-            }
             Outcome::Rejected { rejection, .. } => {
-                bail!("rejected: {rejection}. Run `seriatim explain {}` for advice", rejection.code())
+                let advice = proto::problem::explain_rejection(rejection).map_or("", |entry| entry.advice);
+                bail!("rejected: {rejection}\n  What to do: {advice}")
             }
             Outcome::Refused { problem } => bail!("nothing happened: {problem}"),
             Outcome::Unknown { token, problem } => bail!(unknown_outcome_text(token, problem)),
@@ -467,25 +470,6 @@ fn rejection_json(rejection: &Rejection) -> Value {
     let Some(notice) = RestrictionNotice::of(rejection) else { return json::rejection(rejection) };
     let (name, advice) = (RestrictionNotice::NAME, RestrictionNotice::ADVICE);
     json!({ "code": rejection.code(), "name": name, "evidence": {}, "meaning": notice.to_string(), "advice": advice })
-}
-
-/// Adds context to an insufficient-funds error: the required assets, and any assets of the party with the same symbol
-/// but another issuer.
-pub(super) fn explain_shortage(account: &Account, needed: &[AssetType], fault: AccountFault) -> anyhow::Error {
-    let AccountFault::Shortage(shortage) = fault else { return fault.into() };
-    let (wallet, party) = (account.wallet(), account.party());
-    let needed_names: Vec<String> = needed.iter().map(ToString::to_string).collect();
-    let has_same_symbol = |same_symbol_assets: &AssetType| {
-        !needed.contains(same_symbol_assets) && needed.iter().any(|asset| asset.symbol == same_symbol_assets.symbol)
-    };
-    let same_symbol_assets: Vec<String> =
-        wallet.assets(&party).into_iter().filter(has_same_symbol).map(|asset| asset.to_string()).collect();
-    let hint = if same_symbol_assets.is_empty() {
-        String::new()
-    } else {
-        format!("; this party has {}", same_symbol_assets.join(" and "))
-    };
-    anyhow::Error::new(shortage).context(format!("the party cannot pay with {}{hint}", needed_names.join(" and ")))
 }
 
 /// The allocations that this party has locked to the terms.

@@ -29,7 +29,7 @@ use super::arguments::ReferenceOption;
 use super::armor::would_overwrite;
 use super::history;
 use super::request::{RequestedOperation, SigningRequest};
-use super::session::{WalletSession, explain_shortage};
+use super::session::WalletSession;
 use crate::cli::naming::NameFormatter;
 use crate::cli::output::confirm;
 use arguments::{CountersignArguments, ExpectedSwapOption, OfferArguments};
@@ -394,8 +394,10 @@ impl WalletSession {
         self.require_unused_reference(&reference_option, &content).await?;
         let account = self.open_account_with_reference(&reference_option).await?;
         let Leg { payer, asset, quantity, .. } = swap_legs.outgoing;
-        let claims = account.claim_for_swap(asset, quantity).await;
-        let claims = claims.map_err(|fault| explain_shortage(&account, &[asset], fault))?;
+        let claims = match account.claim_for_swap(asset, quantity).await {
+            Ok(claims) => claims,
+            Err(fault) => return Err(self.explain_shortage(&account, &[asset], fault).await),
+        };
         Ok(SwapShare::new(
             payer,
             claims.iter().flat_map(Claim::outputs),

@@ -65,7 +65,7 @@ async fn full_disks_stop_only_writes_and_the_runbook_commands_work() {
     disks.iter().for_each(|disk| drop(disk.fill(20 << 20)));
     let status_command = "seriatim admin status --endpoint a:7400,b:7400,c:7400";
     runner.retry_until(status_command, |shown| shown.contains("submissions are refused")).await;
-    runner.run_ok("seriatim admin backup /backups/before-pruning --endpoint b:7400").await;
+    runner.run_ok("seriatim backup create /backups/before-pruning --endpoint b:7400").await;
     let last_batch = runner.client("a").position(client::Consistency::Linearizable).await.unwrap().batch;
     runner.run_ok("seriatim admin keep-history 12h --endpoint a:7400,b:7400,c:7400").await;
     eventually(|| async { has_pruned(&runner.status('b').await, last_batch).then_some(()) }).await;

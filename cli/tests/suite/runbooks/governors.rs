@@ -161,7 +161,7 @@ async fn appoint_governors(runner: &mut RunbookRunner, validator_key: &str) {
     }
     let status = runner.run_ok("seriatim admin status --endpoint a:7400").await;
     assert!(
-        status.contains("to move others' funds: 2\n") && status.contains("governors: 3 keys, 2 must sign"),
+        status.contains("to forge a payment: 2\n") && status.contains("governors: 3 keys, 2 must sign"),
         "{status}"
     );
     let metrics = String::from_utf8(http_get(&runner.hosts[&'a'].http_address, "/metrics").unwrap()).unwrap();

@@ -178,6 +178,7 @@ impl WalletSession {
             (changes.len() >= CHANGES_WITH_PROGRESS_MIN).then(|| progress::new_bar("Changing the lists", "changes"));
         bar.iter().for_each(|bar| bar.set_length(saturating::to_u64(changes.len())));
         let on_progress = |count| bar.iter().for_each(|bar| bar.inc(saturating::to_u64(count)));
+        self.submission_progress.mark_sending_repeatable();
         let result = apply_controls(&self.client, (issuer, &self.keys.signer()), changes, &on_progress).await;
         bar.iter().for_each(indicatif::ProgressBar::finish_and_clear);
         result.context("some changes may be in force: run the command again")?;

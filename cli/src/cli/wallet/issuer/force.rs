@@ -74,6 +74,7 @@ impl WalletSession {
         );
         let controller = Keyring::open(&self.client, files, None, Consistency::Linearizable).await?;
         controller.require_spend_quorum().context("the controller cannot sign")?;
+        self.submission_progress.mark_sending_repeatable();
         let outcome =
             transfer.execute(&self.client, &[self.keys.signer(), controller.signer()], &reference, None).await;
         if !outcome.as_ref().is_ok_and(|outcome| outcome.is_committed() || !outcome.is_definite()) {
