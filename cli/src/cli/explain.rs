@@ -199,20 +199,29 @@ pub(crate) fn markdown(entries: &[CatalogueEntry]) -> String {
     ];
     for (family, title) in families {
         page += &format!("\n## {title}\n");
-        let mut tables: Vec<(&str, String)> = Vec::new();
+        // All rejections with the same consequence have the same status, so it is stated once.
+        let is_rejection = matches!(family, ErrorFamily::StatelessRejection | ErrorFamily::StatefulRejection);
+        let mut tables: Vec<(String, String)> = Vec::new();
         for entry in entries.iter().filter(|entry| entry.family == family) {
             let CatalogueEntry { code, name, meaning, advice, http_status: http, grpc_code: grpc, .. } = entry;
-            let row = format!("| {code} `{name}` | {meaning} | {advice} | {http} `{grpc:?}` |\n");
-            match tables.iter_mut().find(|(shared, _)| *shared == describe_consequence(entry)) {
-                Some((_, rows)) => *rows += &row,
-                None => tables.push((describe_consequence(entry), row)),
+            let (mut heading, mut row) = (
+                format!("**{}**", describe_consequence(entry)),
+                format!("| {code} `{name}` | {meaning} | {advice} |"),
+            );
+            if is_rejection {
+                heading += &format!(
+                    " The status is HTTP {http}, gRPC `{grpc:?}`.\n\n| Error | Meaning | What to do |\n|---|---|---|"
+                );
+            } else {
+                heading += "\n\n| Error | Meaning | What to do | HTTP, gRPC |\n|---|---|---|---|";
+                row += &format!(" {http} `{grpc:?}` |");
+            }
+            match tables.iter_mut().find(|(shared, _)| *shared == heading) {
+                Some((_, rows)) => *rows += &(row + "\n"),
+                None => tables.push((heading, row + "\n")),
             }
         }
-        for (consequence, rows) in tables {
-            page += &format!(
-                "\n**{consequence}**\n\n| Error | Meaning | What to do | HTTP, gRPC |\n|---|---|---|---|\n{rows}"
-            );
-        }
+        page.extend(tables.iter().map(|(heading, rows)| format!("\n{heading}\n{rows}")));
     }
     page
 }
