@@ -166,13 +166,14 @@ async fn dispatch(arguments: WalletArguments, progress: SubmissionProgress) -> a
         }
         WalletCommand::Proof { reference, of: owner, terms, output } => {
             let (owner, (client, wallet_party)) = (resolve_party(owner.as_deref())?, reader().await?);
-            let found = match reference {
-                Some(reference) => {
-                    proof::fetch_by_reference(&client, &owner.map_or(wallet_party, Ok)?, &reference).await
-                }
-                None => proof::fetch_by_terms(&client, &terms.context("specify a reference or --terms")?).await,
+            let owner = reference.is_some().then(|| owner.map_or(wallet_party, Ok)).transpose()?;
+            let fetch = || async {
+                Ok(match reference.as_ref().zip(owner) {
+                    Some((reference, owner)) => proof::fetch_by_reference(&client, &owner, reference).await?,
+                    None => proof::fetch_by_terms(&client, &terms.context("specify a reference or --terms")?).await?,
+                })
             };
-            proof::write(&found?, &output, json)
+            proof::write(&Box::pin(proof::fetch_attested(&client, fetch)).await?, &output, json)
         }
         WalletCommand::Receipt { id, output, with_transaction } => {
             lookups::write_receipt(&reader().await?.0, &id, &output, with_transaction, json).await

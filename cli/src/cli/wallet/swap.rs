@@ -315,7 +315,9 @@ impl WalletSession {
         }
         self.check_for_conflict(&outcome, &body).await?;
         outcome.rejection().into_iter().for_each(outcome::explain_spent_input);
-        self.print_outcome(&outcome, Some(offer.terms()))
+        let code = self.print_outcome(&outcome, Some(offer.terms()))?;
+        self.print_legs("settled", &outcome, &offer.terms().legs).await;
+        Ok(code)
     }
 
     /// Builds the legs of a swap from command-line arguments.
