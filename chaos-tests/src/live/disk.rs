@@ -153,13 +153,19 @@ impl LiveDisk {
         self.root.join("filler")
     }
 
-    /// Allocates all free space on the disk. Call it again to consume any space that has since been freed.
+    /// Allocates the space that is free now, but none that the node frees meanwhile.
     pub(super) fn fill(&self) -> io::Result<()> {
         let file = File::options().append(true).create(true).open(self.filler_path())?;
         let free = statvfs(&self.root)?;
-        let mut bytes = (free.f_bavail * free.f_frsize).max(BLOCK_BYTES);
+        let mut bytes = free.f_bavail * free.f_frsize;
+        let end = file.metadata()?.len() + bytes;
         while bytes >= BLOCK_BYTES {
-            match fallocate(&file, FallocateFlags::empty(), file.metadata()?.len(), bytes) {
+            let length = file.metadata()?.len();
+            bytes = bytes.min(end.saturating_sub(length));
+            if bytes == 0 {
+                break;
+            }
+            match fallocate(&file, FallocateFlags::empty(), length, bytes) {
                 Ok(()) => {}
                 Err(Errno::NOSPC) => bytes /= 2,
                 Err(error) => return Err(error.into()),

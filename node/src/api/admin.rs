@@ -128,8 +128,12 @@ impl Api {
     /// Starts a snapshot of this node's state.
     ///
     /// # Errors
-    /// Fails if the node has stopped.
+    /// Fails if the node has stopped, or its disk is so full that the snapshot would stop it.
     pub async fn trigger_snapshot(&self) -> Result<String, Problem> {
+        if !self.replica()?.disk_reserve().has_room_for_flush() {
+            let message = "this node's disk has no room for a snapshot: free some space";
+            return Err(Problem::new(ProblemKind::Overloaded, message));
+        }
         let trigger_result = self.replica()?.sequencer().trigger_snapshot().await;
         trigger_result.map_err(|reason| Problem::new(ProblemKind::ShuttingDown, reason))?;
         Ok(
