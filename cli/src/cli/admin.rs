@@ -772,7 +772,7 @@ async fn with_retries(
             Err(problem) if is_transient(&problem) && Instant::now() < deadline => problem,
             result => return result,
         };
-        let reason = problem.to_string();
+        let reason = client::visible_text(problem.message.trim_start_matches("refused: ")).to_string();
         if reason != last_reason {
             eprintln!("waiting: {reason}");
             last_reason = reason;

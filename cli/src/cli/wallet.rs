@@ -70,7 +70,21 @@ pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> 
         let outcome = if fault.is::<UnknownChangeOutcome>() { "unknown" } else { "failed" };
         println!("{}", json!({ "outcome": outcome, "detail": detail }));
     }
-    result
+    result.map_err(with_wallet_remedy)
+}
+
+/// Replaces the advice for errors that the wallet shares with the APIs, which cannot name its commands.
+fn with_wallet_remedy(fault: anyhow::Error) -> anyhow::Error {
+    let summary = match (fault.downcast_ref::<Problem>(), fault.downcast_ref::<client::NameFault>()) {
+        (Some(Problem { kind: proto::ProblemKind::NotFound, message, .. }), _) => {
+            format!("{}. `seriatim wallet history` lists this party's transactions", client::visible_text(message))
+        }
+        (_, Some(client::NameFault::Unknown(_))) => {
+            format!("{} with `seriatim wallet name NAME ADDRESS`", explain::format_with_causes(&fault))
+        }
+        _ => return fault,
+    };
+    fault.context(explain::Summary(summary))
 }
 
 /// Unwraps the cause of an `AccountFault`, so that the cause's code can be looked up in the error catalogue.

@@ -288,16 +288,15 @@ fn status_text(
 
 /// Says whether the cluster can settle transactions. It avoids the words of the table, which scripts count.
 fn availability_text(statuses: &[(wire::Member, Result<wire::NodeStatus, Problem>)]) -> String {
-    let is_up = |status: &wire::NodeStatus| status.health == Health::Ready.to_string();
-    let voters = statuses.iter().filter(|(member, _)| member.voter);
-    let (voter_count, up_count) =
-        (voters.clone().count(), voters.filter(|(_, it)| it.as_ref().is_ok_and(is_up)).count());
-    let verdict = match up_count {
-        _ if up_count <= voter_count / 2 => "The cluster may be UNAVAILABLE, because it needs a majority",
-        _ if up_count < voter_count => "The cluster is available, but DEGRADED",
-        _ => "The cluster is available",
-    };
-    format!("{verdict}: {up_count} of {} up.", format_count(voter_count, "voting node"))
+    let voters: Vec<_> = statuses.iter().filter(|(member, _)| member.voter).map(|(_, status)| status).collect();
+    let (responses, total) = (voters.iter().copied().flatten(), format_count(voters.len(), "voting node"));
+    match responses.clone().filter(|status| status.health == Health::Ready.to_string()).count() {
+        count if count <= voters.len() / 2 => {
+            format!("The cluster may be UNAVAILABLE: {} of {total} up, and no majority can serve.", responses.count())
+        }
+        count if count < voters.len() => format!("The cluster is available, but DEGRADED: {count} of {total} up."),
+        count => format!("The cluster is available: {count} of {total} up."),
+    }
 }
 
 fn coverage_text(coverage: &wire::Coverage) -> String {

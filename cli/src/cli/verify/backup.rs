@@ -14,6 +14,7 @@ use super::parse_file;
 use super::trust::{TrustAssumptions, TrustFileArgument};
 use crate::cli::backups::{RecoveryArguments, backup_error, format_log_time};
 use crate::cli::progress;
+use crate::cli::text::format_count;
 use crate::cli::trust::{check_ledger_name, print_fault};
 
 /// Verify that a backup is complete and consistent
@@ -200,7 +201,7 @@ fn format_summary(backup: &Backup, contents: &BackupContents) -> String {
         "complete: a backup of ledger \"{}\", from node {} ({}), at {}\n  \
          {} transactions, batch {}, head {}\n  \
          {} unspent outputs, which match the head's digest; history from batch {}, with {} valid signatures\n  \
-         {} validators, {} required; {} provers\n  \
+         {}, {} required; {}\n  \
          numbers of nodes used so far: {}",
         manifest.cluster_name(),
         origin.node,
@@ -212,9 +213,9 @@ fn format_summary(backup: &Backup, contents: &BackupContents) -> String {
         contents.unspent_output_count,
         contents.earliest_batch,
         contents.verified_signature_count,
-        contents.validator_count,
+        format_count(contents.validator_count, "validator"),
         contents.required_certificate_count,
-        contents.prover_count,
+        format_count(contents.prover_count, "prover"),
         used_node_ids.join(", "),
     )
 }

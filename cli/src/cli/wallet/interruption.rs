@@ -138,8 +138,8 @@ pub(super) async fn first_contact<T>(mut read: impl Future<Output = anyhow::Resu
     result.map_err(|fault| {
         use ProblemKind::{NoLeader, OutcomeUnknown, StaleRead, Timeout};
         let kind = fault.chain().find_map(|cause| cause.downcast_ref::<Problem>()).map(|problem| problem.kind);
-        let summary = "nothing was submitted, because the cluster has no leader or does not respond. It needs a majority of \
-                       its nodes: check `seriatim status`, and run the command again";
+        let summary = "the cluster has no leader or does not respond, so nothing was read or submitted. It needs a \
+                       majority of its nodes: check `seriatim status`, and run the command again";
         match matches!(kind, Some(NoLeader | OutcomeUnknown | StaleRead | Timeout)) {
             true => fault.context(Summary(summary.to_owned())),
             false => fault,

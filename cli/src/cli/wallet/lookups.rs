@@ -31,6 +31,8 @@ pub(super) async fn print_transaction(client: &Client, id: &TransactionId) -> an
             "the transaction never entered the log, or was pruned: the ledger no longer retains transactions \
              that expired by {pruned_until}. `seriatim backup find` gets a pruned transaction from the archive"
         );
+    } else if status.sequenced.is_none() {
+        eprintln!("the transaction is not in the log: check its id with `seriatim wallet history`");
     }
     Ok(if status.sequenced.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

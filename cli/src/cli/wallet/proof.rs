@@ -26,7 +26,9 @@ where
 {
     let mut file = fetch().await?;
     for _ in 0..ATTESTATION_POLLS_MAX {
-        if is_attested(&file) || !client.proof_status(Consistency::Local).await.is_ok_and(|status| !status.provers.is_empty()) {
+        if is_attested(&file)
+            || !client.proof_status(Consistency::Local).await.is_ok_and(|status| !status.provers.is_empty())
+        {
             break;
         }
         tokio::time::sleep(ATTESTATION_POLL_INTERVAL).await;

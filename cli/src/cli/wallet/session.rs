@@ -26,6 +26,7 @@ use super::issuer::IssuerCommand;
 use super::keyring::Keyring;
 use super::request::{RecordingSigner, RequestedOperation};
 use super::{history, proposals};
+use crate::cli::explain::Summary;
 use crate::cli::naming::{NameFormatter, fetch_asset_description};
 use crate::cli::output::confirm;
 
@@ -203,14 +204,17 @@ impl WalletSession {
     /// has decimals, because scripts rely on that.
     async fn resolve_quantity(&self, amount: &DecimalAmount, asset: &AssetType) -> anyhow::Result<Quantity> {
         let decimals = fetch_asset_description(&self.client, asset).await?.map(|described| described.decimals);
-        let quantity = amount.quantity(decimals.filter(|_| amount.has_point())).with_context(|| {
-            match decimals.is_none() && asset.issuer == self.keys.party() {
-                true => {
-                    format!("the amount of this party's own {0} (for another issuer's, write {0}@ISSUER)", asset.symbol)
-                }
-                false => format!("the amount of {}", asset.symbol),
-            }
-        })?;
+        let quantity = amount.quantity(decimals.filter(|_| amount.has_point()));
+        let mut quantity = quantity.with_context(|| format!("the amount of {}", asset.symbol));
+        if decimals.is_none() && amount.has_point() && asset.issuer == self.keys.party() {
+            quantity = quantity.context(Summary(format!(
+                "{0} means this party's own asset, which is not described and so has no decimals. Check the symbol, \
+                 which is case-sensitive, or write {0}@ISSUER. For your own asset, first run `seriatim wallet \
+                 describe`, or write minor units, without points and commas",
+                asset.symbol
+            )));
+        }
+        let quantity = quantity?;
         if let Some(decimals @ 1..) = decimals.filter(|_| self.should_warn_of_minor_unit_amounts && !amount.has_point())
         {
             let (exact, symbol) = (with_decimals(&quantity, decimals), asset.symbol);

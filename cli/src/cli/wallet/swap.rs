@@ -381,7 +381,9 @@ impl WalletSession {
         let valid_until = offer.valid_until();
         if self.client.now() >= valid_until {
             let fault = anyhow::Error::new(SwapFault::Expired { valid_until });
-            return Err(fault.context(format!("the offer expired at {}", history::format_log_time(valid_until))));
+            let cause = format!("the offer expired at {}", history::format_log_time(valid_until));
+            let summary = format!("{cause}, so nothing was signed. The offering party must make it again");
+            return Err(fault.context(cause).context(crate::cli::explain::Summary(summary)));
         }
         Ok(())
     }

@@ -420,7 +420,7 @@ async fn the_status_and_the_wallet_explain_a_lost_quorum() {
     let mut cluster = TestCluster::start(3).await;
     let wallets = Wallets::for_endpoint(cluster.address(1));
     wallets.run_ok("alice", &["keygen"]).await;
-    for (node, verdict) in [(3, "available, but DEGRADED: 2 of 3 voting nodes up"), (2, "may be UNAVAILABLE")] {
+    for (node, verdict) in [(3, "available, but DEGRADED: 2 of 3 voting nodes up"), (2, "may be UNAVAILABLE: 1 of 3")] {
         cluster.stop_node(node).await;
         eventually(|| async { stdout_text(&run(&["status", "--endpoint", &wallets.endpoint]).await).find(verdict) })
             .await;
@@ -429,8 +429,7 @@ async fn the_status_and_the_wallet_explain_a_lost_quorum() {
         tokio::process::Command::from(seriatim(&["wallet", "issue", "CASH", "1", "--endpoint", &wallets.endpoint]));
     let reported = stderr_text(&issue.args(["--key", &wallets.key_path("alice")]).output().await.unwrap());
     assert!(
-        reported.starts_with("waiting: ")
-            && reported.contains("nothing was submitted, because the cluster has no leader"),
+        reported.starts_with("waiting: ") && reported.contains("so nothing was read or submitted"),
         "{reported}"
     );
 }

@@ -113,7 +113,9 @@ fn the_quickstart_commands_work_as_printed() {
     // Each step has its commands, and the output that follows them.
     let steps: Vec<(&str, &str)> = (page.split("```sh\n").skip(1))
         .filter_map(|rest| rest.split_once("```"))
-        .map(|(commands, rest)| (commands, rest.split("```text\n").nth(1).and_then(|it| it.split("```").next()).unwrap_or("")))
+        .map(|(commands, rest)| {
+            (commands, rest.split("```text\n").nth(1).and_then(|it| it.split("```").next()).unwrap_or(""))
+        })
         .collect();
     let directory = tempfile::tempdir().unwrap();
     let mut first = Terminal::open(directory.path(), &[]);
