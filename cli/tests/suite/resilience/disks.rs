@@ -53,9 +53,11 @@ impl SmallDisk {
         let filler = self.path().join("filler");
         let mut file = File::options().append(true).create(true).open(&filler).unwrap();
         let block = vec![0; 64 * 1024];
-        while file.write_all(&block).is_ok() {}
+        let available = || service::health::DiskSpace::read(self.path()).unwrap().available_bytes;
+        // Never take the bytes that shall stay free, because a node that writes meanwhile would exit.
+        while available() > free_bytes && file.write_all(&block).is_ok() {}
         let length = file.metadata().unwrap().len();
-        file.set_len(length - free_bytes).unwrap();
+        file.set_len(length.saturating_sub(free_bytes.saturating_sub(available()))).unwrap();
         filler
     }
 }

@@ -62,13 +62,21 @@ async fn full_disks_stop_only_writes_and_the_runbook_commands_work() {
         assert!(status.unwrap().sequenced.is_some(), "{outcome:?} is lost");
     }
     // Stay below the reserve, whatever the restart and the nodes' snapshots have freed.
-    disks.iter().for_each(|disk| drop(disk.fill(20 << 20)));
+    let refill = || disks.iter().for_each(|disk| drop(disk.fill(20 << 20)));
     let status_command = "seriatim admin status --endpoint a:7400,b:7400,c:7400";
-    runner.retry_until(status_command, |shown| shown.contains("submissions are refused")).await;
+    let is_refusing = |shown: &str| {
+        refill();
+        shown.contains("submissions are refused")
+    };
+    runner.retry_until(status_command, is_refusing).await;
     runner.run_ok("seriatim backup create /backups/before-pruning --endpoint b:7400").await;
     let last_batch = runner.client("a").position(client::Consistency::Linearizable).await.unwrap().batch;
     runner.run_ok("seriatim admin keep-history 12h --endpoint a:7400,b:7400,c:7400").await;
-    eventually(|| async { has_pruned(&runner.status('b').await, last_batch).then_some(()) }).await;
+    eventually(|| async {
+        refill();
+        has_pruned(&runner.status('b').await, last_batch).then_some(())
+    })
+    .await;
 
     fillers.iter().for_each(|filler| fs::remove_file(filler).unwrap());
     commit_sample_transaction(&runner.client_with_validity("abc", Duration::from_secs(8))).await;
