@@ -7,7 +7,6 @@ mod swaps;
 mod edge_cases;
 pub(crate) mod sdk;
 pub(crate) mod books;
-pub(crate) mod controls;
 pub(crate) mod policies;
 
 use bytes::Bytes;

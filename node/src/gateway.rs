@@ -37,7 +37,7 @@ use sequencer::Sequencer;
 use state::LedgerState;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
-use validator::{BundleFormat, PolicyValidationCost, ValidatorPool};
+use validator::{PolicyValidationCost, ValidatorPool};
 
 use crate::clocks::ClusterClocks;
 use crate::disk_reserve::DiskReserve;
@@ -154,9 +154,9 @@ pub enum AdmissionRefusal {
     /// The submission is invalid.
     #[error("{0}")]
     Malformed(String),
-    /// The submission uses a feature that too few validators support.
-    #[error("too few validators support {}: ask an operator to upgrade the validators", .0.feature())]
-    OutdatedValidators(BundleFormat),
+    /// The submission uses signing policies, which too few validators support.
+    #[error("too few validators support signing policies: ask an operator to upgrade the validators")]
+    OutdatedValidators,
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopping,
@@ -394,7 +394,9 @@ impl Gateway {
             return Ok(self.reject_too_large(&members, long.len()));
         }
         let policy_work = PolicyValidationCost::estimate(&members);
-        self.check_validators_support(policy_work.format())?;
+        if policy_work.uses_policies() && self.has_outdated_validators() {
+            return Err(AdmissionRefusal::OutdatedValidators);
+        }
         let (reply, decisions) = oneshot::channel();
         let stamp = self.0.dependencies.newest_head.borrow().size;
         let pending = PendingSubmission {
@@ -419,12 +421,9 @@ impl Gateway {
         Ok(decisions)
     }
 
-    fn check_validators_support(&self, format: BundleFormat) -> Result<(), AdmissionRefusal> {
+    fn has_outdated_validators(&self) -> bool {
         let GatewayDependencies { validator_pool: pool, state, .. } = &self.0.dependencies;
-        match format > BundleFormat::Plain && pool.lacks_support_for(format, &state.configuration().validators) {
-            true => Err(AdmissionRefusal::OutdatedValidators(format)),
-            false => Ok(()),
-        }
+        pool.is_missing_policy_support(&state.configuration().validators)
     }
 
     /// Rejects every transaction in an atomic group because one of them is too large.

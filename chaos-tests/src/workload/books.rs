@@ -25,14 +25,13 @@ use crate::rng::SeededRng;
 use mirror::BalanceMirror;
 use writers::{WriteKind, Writers};
 
-pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-pub(super) const THINK_TIME: std::ops::RangeInclusive<Duration> =
-    Duration::from_millis(20)..=Duration::from_millis(600);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const THINK_TIME: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(600);
 /// The time limit, after the last fault, for every kind of write to succeed and for the balances to reconcile.
-pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
 const WRITER_COUNT: usize = 3;
 
-pub(crate) type ConfigureClient = Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>;
+type ConfigureClient = Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>;
 
 /// A handle to the running bookkeeping workload. Dropping the handle stops the workload.
 pub(crate) struct BookkeepingWorkload {
@@ -62,7 +61,7 @@ struct Session {
 }
 
 /// Aborts the tasks of a connection when it is dropped.
-pub(super) struct TaskGuard(pub(super) TaskGroup);
+struct TaskGuard(TaskGroup);
 
 impl BookkeepingWorkload {
     /// Starts the workload. `configure` must add the nodes to a client builder.

@@ -1,4 +1,4 @@
-//! The metrics of `seriatim backup run`.
+//! The metrics of `seriatim backups run`.
 
 use std::fmt;
 use std::time::Duration;

@@ -8,7 +8,6 @@ mod getting_started;
 mod help;
 mod hsm;
 mod interrupts;
-mod issuers;
 mod languages;
 mod released;
 mod service;

@@ -4,7 +4,6 @@
 mod attempts;
 mod bulk_lookups;
 mod reconciliation;
-mod holders;
 mod clock;
 mod cluster;
 mod cosigned;

@@ -4,7 +4,6 @@
 mod support;
 mod address_book;
 mod audit;
-mod controls;
 mod costs;
 mod everyday;
 mod evidence;

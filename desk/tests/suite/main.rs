@@ -4,7 +4,6 @@
 mod fixture;
 
 mod scoped_tokens;
-mod controls;
 mod dry_run;
 mod amounts;
 mod files;
