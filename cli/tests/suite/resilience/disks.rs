@@ -8,10 +8,13 @@ use std::time::Duration;
 
 use client::{Client, Consistency, Outcome, ProblemKind, SignedTransaction};
 use ledger::Head;
+use proto::wire::GetStatusRequest;
+use proto::wire::admin_client::AdminClient;
 use tempfile::TempDir;
 
 use super::clients::{build_signed_issuance, commit_sample_transaction, eventually, key, with_timeout};
 use super::process::NodeProcess;
+use crate::fixtures::http::http_get;
 use crate::fixtures::process::ProcessExit;
 
 /// The exit code of `seriatim node` after a fatal error.
@@ -93,8 +96,22 @@ async fn a_node_whose_disk_another_program_fills_refuses_writes_restarts_and_los
         disk.fill(0);
         node = NodeProcess::start(&data, 1).unwrap();
     }
+    // A snapshot would stop the node now, so it is refused until there is room.
+    eventually(|| async {
+        disk.fill(0);
+        // Outlast the node's next measurement of its free space.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        http_get(&node.http_address, "/health/conditions")
+            .filter(|it| String::from_utf8_lossy(it).contains("disk_full"))
+    })
+    .await;
+    let admin = AdminClient::connect(format!("http://{}", node.grpc_address)).await.unwrap();
+    let refusal = admin.clone().snapshot(GetStatusRequest {}).await.unwrap_err();
+    assert!(refusal.message().contains("no room for a snapshot"), "{refusal}");
+
     fs::remove_file(filler).unwrap();
     commit_sample_transaction(&node.client()).await;
+    admin.clone().snapshot(GetStatusRequest {}).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
