@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ledger::books::hold::{may_be_onward_reference, net_legs_of_events};
 use ledger::books::{BalanceChangeEvent, EventSource};
 use ledger::{Body, Contract, EventKind, Intent, Leg, Party, Sequence, SettlementEvent, TransactionId};
-use proto::Problem;
 use proto::convert::BatchChanges;
+use proto::{Problem, ProblemKind};
 
 use super::cursor::WHOLE_TRANSACTION;
 use super::settlement::copy_proposal_details;
@@ -20,12 +20,16 @@ pub(super) async fn add_details<F: Future<Output = Result<Bodies, Problem>>>(
     batches: &mut [BatchChanges],
     fetch_bodies: impl Fn(BTreeMap<TransactionId, Party>) -> F,
 ) -> Result<(), Problem> {
-    let needs_body = |it: &&BalanceChangeEvent| {
-        ends_proposal(&it.event) || it.event.references.iter().any(|(_, reference)| may_be_onward_reference(reference))
-    };
-    let events = batches.iter().flat_map(|batch| &batch.events);
+    let may_be_onward =
+        |it: &&BalanceChangeEvent| it.event.references.iter().any(|(_, it)| may_be_onward_reference(it));
+    let needs_body = |it: &&BalanceChangeEvent| ends_proposal(&it.event) || may_be_onward(it);
+    let events = || batches.iter().flat_map(|batch| &batch.events);
     let bodies =
-        fetch_bodies(events.filter(needs_body).map(|it| (it.event.transaction, reader_of(it))).collect()).await?;
+        fetch_bodies(events().filter(needs_body).map(|it| (it.event.transaction, reader_of(it))).collect()).await?;
+    // Without its body, a partial capture would appear as a whole capture and a separate payment.
+    if events().filter(may_be_onward).any(|it| !bodies.contains_key(&it.event.transaction)) {
+        return Err(Problem::new(ProblemKind::PositionUnavailable, "the next events were pruned while they were read"));
+    }
     let mut net_legs = BTreeMap::new();
     batches.iter_mut().for_each(|batch| combine_captures(&mut batch.events, &bodies, &mut net_legs));
     let closing_events = batches.iter_mut().flat_map(|batch| &mut batch.events).filter(|it| ends_proposal(&it.event));

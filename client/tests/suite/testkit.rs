@@ -1,11 +1,13 @@
 //! Tests that the in-memory ledger behaves like real nodes under pruning, restores and delays.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::time::Duration;
 
+use client::settle::{ErrorKind, Ledger};
 use client::testkit::{LocalLedger, LocalNode};
 use client::{Client, Consistency, LedgerMismatch, ProblemKind, SignedTransaction};
 use futures::StreamExt;
-use ledger::AssetType;
+use ledger::{AssetType, LogTime};
 
 use crate::support::{key, quantity};
 
@@ -73,3 +75,20 @@ async fn a_held_submission_commits_after_its_client_has_given_up() {
 
 // Earlier releases implement `UnwindSafe` and `RefUnwindSafe` for these types, so this release must too.
 const _: fn(&(LocalLedger, LocalNode)) -> &(dyn UnwindSafe + RefUnwindSafe) = |both| both;
+
+#[tokio::test(start_paused = true)]
+async fn a_partial_capture_that_is_pruned_during_a_read_is_not_reported_as_two_settlements() {
+    let local = LocalLedger::new("testkit");
+    let ledger = Ledger::builder("testkit").local(&local).connect().await.unwrap();
+    let (buyer, shop) = (ledger.account(key(1)).await.unwrap(), ledger.account(key(2)).await.unwrap());
+    let usd = buyer.define_asset("USD", "US dollar", 0).await.unwrap();
+    buyer.issue("opening", buyer.party(), usd.amount("10").unwrap()).await.unwrap();
+    buyer.hold("H", shop.party(), usd.amount("10").unwrap(), Duration::from_secs(60)).await.unwrap();
+    let start = ledger.cursor().await.unwrap();
+    let capture = shop.capture_part("H", buyer.party(), None, usd.amount("7").unwrap()).await.unwrap();
+    let first_event = async || shop.events(Some(start.clone())).next().await;
+    assert_eq!(first_event().await.unwrap().unwrap().changes(), [usd.amount("7").unwrap()]);
+    // The batch can still be streamed, but its transaction is gone when the reader asks for it.
+    local.forget(&capture.transaction(), LogTime::ZERO);
+    assert_eq!(first_event().await.unwrap_err().kind(), ErrorKind::Pruned);
+}
