@@ -57,6 +57,7 @@ LARGEST = {"Flag": 1, "Invariant": 12, "Decimals": 38, "Symbol": 16, "Text64": 6
 ORDER = 2**252 + 27742317777372353535851937790883648493
 P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 NEUTRAL = (1).to_bytes(32, "little")
+MARKERS = ("HOLD-MARKER", "seriatim.marker")
 STATES = ["settled", "proposed", "rejected", "withdrawn", "expired"]
 
 
@@ -233,6 +234,28 @@ def trusted_statements(policies: list[Value], trust: Value) -> Iterator[Value]:
             yield each.statement
 
 
+def forced_holder(body: Value) -> Any:
+    """The party whose funds a forced transaction moves. None for any other transaction."""
+    if body.intent.kind == "command" or not (inputs := body.intent.inputs):
+        return None
+    intent, notes, asset = body.intent, body.notes, inputs[0].output.contract.asset
+    issuer, own = asset.issuer, [it.output.contract for it in inputs] + intent.outputs[len(notes) :]
+    holder, *others = {getattr(it, "return_to", None) or it.owner for it in own}
+    has_power = issuer[0] in (2, 3) and issuer.endswith(b"CONTROL1") and asset.symbol not in MARKERS
+    is_signed = {issuer, bytes([issuer[0] | 4]) + issuer[1:]} <= set(body.signers) and holder not in body.signers
+    is_plain = all(it.kind != "grant" and it.asset == asset and it.quantity > 0 for it in own)
+    if not (has_power and is_signed and is_plain) or others or intent.references or intent.supply or intent.terms:
+        return None
+    unlocks = {it.unlock.kind for it in inputs}
+    match notes, intent.outputs:
+        case [], _ if unlocks <= {"owner", "withdrawn"}:
+            return holder
+        case [Value(kind="reference") as note], [Value(kind="position") as paid, *_] if unlocks == {"owner"}:
+            is_paid = (note.party, note.target.raw, paid.asset) == (issuer, bytes(3), asset) and paid.owner != holder
+            return holder if is_paid else None
+    return None
+
+
 def checked_body(proof: Value, trust: Value, statements: list[Value]) -> Any:
     """Rules 3.1 to 3.4, and 3.7."""
     head, record, transaction = proof.head, proof.record, decode(proof.transaction, "Transaction")
@@ -248,7 +271,7 @@ def checked_body(proof: Value, trust: Value, statements: list[Value]) -> Any:
     payers = [note.party for note in body.notes if note.kind == "reference"]
     if command := getattr(body.intent, "command", None):
         payers += [leg.payer for leg in (command.terms.legs if command.kind == "settle" else [command])]
-    else:
+    elif not forced_holder(body):
         payers += [it.output.contract.owner for it in body.intent.inputs if it.output.contract.kind == "position"]
     require(body.signers == sorted({*body.signers, *payers}), "a payer is not among the signers, or they are unsorted")
     return body
@@ -287,6 +310,8 @@ def events(body: Value) -> Iterator[tuple[bytes, str, list[Value], bool]]:
             paid: Any = dict(enumerate([command] if command else body.intent.outputs)).get(note.target.index)
             require(paid and paid.kind in ("position", "transfer"), "a reference to no payment")
             leg = Value(payer=note.party, receiver=paid.owner, asset=paid.asset, quantity=paid.quantity)
+            if holder := forced_holder(body):
+                leg.payer, leg.label = holder, ", forced by the issuer"
             yield digest(b"seriatim ref....", note.raw[1 : -len(note.target.raw)]), "settled", [leg], True
 
 
@@ -354,7 +379,9 @@ def verify(file: bytes, trust: Value) -> list[str]:
             if (first := described.get(leg.asset.raw)) and first.sequence < history[0].sequence:
                 amount = format(Decimal(f"{leg.quantity}e-{first.decimals}"), "f")
             asset = f"{leg.asset.symbol}@{leg.asset.issuer.hex()}"
-            lines.append(f"  {amount} {asset} from {leg.payer.hex()} to {leg.receiver.hex()}")
+            lines.append(
+                f"  {amount} {asset} from {leg.payer.hex()} to {leg.receiver.hex()}{getattr(leg, 'label', '')}"
+            )
     return ["mixed" if len(states) > 1 else min(states, default="committed"), *lines]
 
 

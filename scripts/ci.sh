@@ -71,8 +71,8 @@ cargo_test() {
 compatibility() { scripts/check-compatibility; }
 
 # new_seeds [SECONDS [DESK_SECONDS]]: simulates new seeds, by default for two minutes. Governors, SDK applications and signing policies
-# get an eighth of the time each. Swaps, archives, private ledgers, books, impairments and split votes get a sixteenth.
-# DESK_SECONDS, less than a quarter, go to desks and settlement days.
+# get an eighth of the time each. Swaps, archives, private ledgers, impairments and split votes get a sixteenth, which books
+# and issuer controls share. DESK_SECONDS, less than a quarter, go to desks and settlement days.
 new_seeds() {
     [ $# -gt 0 ] || set -- 120
     local program="$target_dir/debug/seriatim-lab" reports code=0
@@ -84,7 +84,8 @@ new_seeds() {
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --swaps --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --archive --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --private --json >>"$reports" || code=$?
-    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --books --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 32))s" --books --json >>"$reports" || code=$?
+    "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 32))s" --controls --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --sdk --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --sdk --private --json >>"$reports" || code=$?
     "$program" chaos sim --seed "$(date +%s)" --for "$(($1 / 16))s" --policies --json >>"$reports" || code=$?

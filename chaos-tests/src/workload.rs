@@ -7,6 +7,7 @@ mod swaps;
 mod edge_cases;
 pub(crate) mod sdk;
 pub(crate) mod books;
+pub(crate) mod controls;
 pub(crate) mod policies;
 
 use bytes::Bytes;

@@ -46,10 +46,7 @@ pub fn run(runtime: &mut tokio::runtime::Builder, command: LocalBoxFuture<'_, an
             code
         }
         Err(error) => {
-            let advice =
-                cli::explain::catalogue_entry_for(&error).map(|entry| format!("\n  What to do: {}", entry.advice));
-            let causes = cli::explain::format_with_causes(&error);
-            service::telemetry::print_exit_message(&format!("seriatim: {causes}{}", advice.unwrap_or_default()));
+            service::telemetry::print_exit_message(&format!("seriatim: {}", cli::explain::format_failure(&error)));
             ExitCode::FAILURE
         }
     };

@@ -2,7 +2,7 @@
 //! `scripts/measure-sdk`.
 //!
 //! ```text
-//! cargo run --release -p client --example settlement_rate -- payment|swap|proposal SECONDS CONCURRENCY LEDGER ENDPOINT...
+//! cargo run --release -p client --example settlement_rate -- payment|controlled|swap|proposal SECONDS CONCURRENCY LEDGER ENDPOINT...
 //! ```
 
 use std::sync::Arc;
@@ -10,11 +10,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use client::Key;
-use client::settle::{Account, Amount, Ledger, SwapStep, Trade};
+use client::settle::{Account, Amount, Ledger, Powers, SwapStep, Trade};
 use futures::future::try_join_all;
 use seams::OsEntropy;
 
 const WARM_UP_DURATION: Duration = Duration::from_secs(1);
+/// The number of further parties that are on the allow list and hold the asset, in the workload `controlled`.
+const LISTED_HOLDER_COUNT: usize = 100_000;
 
 struct Workload {
     settlement_method: String,
@@ -29,7 +31,7 @@ struct Workload {
 async fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [kind, seconds, concurrency, name, endpoints @ ..] = arguments.as_slice() else {
-        bail!("usage: settlement_rate payment|swap|proposal SECONDS CONCURRENCY LEDGER ENDPOINT...");
+        bail!("usage: settlement_rate payment|controlled|swap|proposal SECONDS CONCURRENCY LEDGER ENDPOINT...");
     };
     let (duration, concurrency) = (Duration::from_secs(seconds.parse()?), concurrency.parse()?);
     let open_funded_account = async |symbol| {
@@ -40,6 +42,11 @@ async fn main() -> anyhow::Result<()> {
         anyhow::Ok((account, asset.minor_units(1)?))
     };
     let ((buyer, price), (seller, bond)) = futures::try_join!(open_funded_account("USD"), open_funded_account("BOND"))?;
+    let price = if kind == "controlled" {
+        issue_controlled_asset(&Ledger::builder(name).endpoints(endpoints).connect().await?, &buyer, &seller).await?
+    } else {
+        price
+    };
     let (purchase, sale) = (
         Trade::new(seller.party(), price.clone(), bond.clone()),
         Trade::new(buyer.party(), bond, price.clone()),
@@ -62,6 +69,23 @@ async fn main() -> anyhow::Result<()> {
     );
     println!(r#"{{"per_second": {rate:.0}, "median_ms": {median:.1}}}"#);
     Ok(())
+}
+
+/// Creates an asset with an allow list and many holders, funds the buyer, and returns one minor unit.
+async fn issue_controlled_asset(ledger: &Ledger, buyer: &Account, seller: &Account) -> anyhow::Result<Amount> {
+    let (mint_key, controller_key) = (Key::generate(&OsEntropy), Key::generate(&OsEntropy));
+    let issuer = ledger.create_issuer(Powers::default().with_allow_list(), &mint_key, &controller_key).await?;
+    let mint = ledger.account_with_keys(issuer, vec![Arc::new(mint_key)]).await?;
+    let controller = ledger.controller(issuer, vec![Arc::new(controller_key)]).await?;
+    let coin = mint.define_asset("COIN", "COIN", 2).await?;
+    let holders: Vec<_> = (0..LISTED_HOLDER_COUNT).map(|_| Key::generate(&OsEntropy).party()).collect();
+    controller.allow(&[&holders[..], &[buyer.party(), seller.party()]].concat()).await?;
+    for holders in holders.chunks(2_000) {
+        try_join_all(holders.iter().map(async |it| mint.issue(&it.to_string(), *it, coin.minor_units(1)?).await))
+            .await?;
+    }
+    mint.issue("funds", buyer.party(), coin.minor_units(100_000_000_000_000)?).await?;
+    Ok(coin.minor_units(1)?)
 }
 
 impl Workload {
@@ -94,7 +118,7 @@ impl Workload {
             SwapStep::Settled(_) => bail!("the new reference {reference} has already settled"),
         };
         match kind.as_str() {
-            "payment" => buyer.pay(reference, seller.party(), price.clone()).await?,
+            "payment" | "controlled" => buyer.pay(reference, seller.party(), price.clone()).await?,
             "swap" => {
                 let offer = message(buyer.offer(reference, purchase).await?)?;
                 let acceptance = message(seller.countersign(reference, sale, &offer).await?)?;
@@ -104,7 +128,7 @@ impl Workload {
                 buyer.propose(reference, purchase).await?;
                 seller.accept(reference, sale).await?
             }
-            other => bail!("unknown workload {other:?}: use payment, swap or proposal"),
+            other => bail!("unknown workload {other:?}: use payment, controlled, swap or proposal"),
         };
         Ok(())
     }

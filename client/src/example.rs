@@ -1,12 +1,13 @@
 //! Setup code for the documentation examples in [`crate::settle`], which is hidden from the rendered documentation.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 pub use ledger::policy::Policy;
 use ledger::policy::Quorum;
 
-use crate::settle::{Account, Asset, Error, Ledger, Trade};
+use crate::settle::{Account, Asset, Controller, Error, Ledger, Powers, Trade};
 use crate::testkit::LocalLedger;
 use crate::{Key, KeySigner, sign_policy_change};
 
@@ -66,6 +67,22 @@ pub async fn start_recovery(ledger: &Ledger, account: &Account) -> Result<(), Er
     let mut change = ledger.change_policy(&change).await?.start_recovery(Policy::single(key.public_key()))?;
     sign_policy_change(&mut change, &key).await?;
     ledger.change_policy(&change).await.map(drop)
+}
+
+/// Creates an issuer with every power, its controller, and a coin of which the allowed `holder` has 100.
+///
+/// # Errors
+/// If the ledger is unavailable.
+pub async fn stablecoin(ledger: &Ledger, holder: &Account) -> Result<(Account, Controller, Asset), Error> {
+    let (mint_key, controller_key) = (Key::from_seed([4; 32]), Key::from_seed([5; 32]));
+    let issuer =
+        ledger.create_issuer(Powers::default().with_allow_list().with_force(), &mint_key, &controller_key).await?;
+    let mint = ledger.account_with_keys(issuer, vec![Arc::new(mint_key)]).await?;
+    let controller = ledger.controller(issuer, vec![Arc::new(controller_key)]).await?;
+    let coin = mint.define_asset("COIN", "Stablecoin", 2).await?;
+    controller.allow(&[holder.party()]).await?;
+    mint.issue("opening", holder.party(), coin.amount("100")?).await?;
+    Ok((mint, controller, coin))
 }
 
 /// Runs a block with the named fields of [`Example`] as variables.

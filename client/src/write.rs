@@ -15,6 +15,8 @@ mod joint;
 mod kinds;
 mod send;
 mod housekeeping;
+mod controls;
+mod force;
 mod at_most_once;
 
 pub use crate::transaction::outcome::REDEMPTION_NONCE;
@@ -22,6 +24,8 @@ pub(crate) use at_most_once::look_up_reference_with;
 pub use at_most_once::{FirstStep, WriteSteps, at_most_once, look_up_reference};
 pub(crate) use content::fetch_body;
 pub use content::{Content, have_same_legs, is_redemption};
+pub use controls::{ControlChange, apply_controls, founding_changes, prepare_controls, refuse_controller};
+pub use force::{ForceStep, ForcedTransfer};
 pub use housekeeping::{EXPIRY_ROUND_DURATION_MIN, merge_positions, release_if_long_expired};
 pub use joint::{JointWrite, NetDebts, check_transfer_legs, net_debts};
 pub use kinds::Write;

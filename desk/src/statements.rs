@@ -119,6 +119,10 @@ struct FundsView {
 #[schema(as = Movement)]
 struct MovementView {
     kind: MovementKind,
+    /// True if the asset's issuer forced this payment. `counterparty_reference` is then the issuer's.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    forced: bool,
     time: String,
     /// The business date, in the desk's time zone.
     date: String,
@@ -315,7 +319,8 @@ impl StatementReport {
             StatementBalanceView { asset: asset.to_string(), opening, closing }
         };
         let movement = |(posting, movement): (&Posting, &Movement)| MovementView {
-            kind: movement.kind,
+            kind: if movement.kind == MovementKind::Forced { MovementKind::Payment } else { movement.kind },
+            forced: movement.kind == MovementKind::Forced,
             date: self.zone.date_at(posting.time).to_string(),
             netted: self.is_netted(posting),
             time: format_rfc3339(posting.time),

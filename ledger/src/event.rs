@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::contract::{Allocation, Contract};
+use crate::controls::{Force, is_forced_payment};
 use crate::effects::index_to_u16;
 use crate::identifier::{Party, TermsId, TransactionId};
 use crate::note::{Note, ReferenceTarget, SettlementReference};
@@ -111,7 +112,7 @@ impl SettlementEvent {
                         .for_each(|event| event.references.push(reference.clone()));
                 }
                 ReferenceTarget::Payment(output) => {
-                    events.extend(payment_kind_and_leg(&body.intent, *party, output).map(|(kind, leg)| Self {
+                    events.extend(payment_kind_and_leg(body, *party, output).map(|(kind, leg)| Self {
                         legs: vec![leg],
                         references: vec![reference],
                         ..blank(kind)
@@ -149,11 +150,20 @@ impl SettlementEvent {
         }
     }
 
-    /// Returns the payers and receivers of the event's legs and the payers of its allocations, possibly with
-    /// duplicates.
+    /// Returns the payers and receivers of the event's legs, the payers of its allocations and the issuer that forced
+    /// it, possibly with duplicates.
     pub fn parties(&self) -> impl Iterator<Item = Party> {
         let leg_parties = self.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]);
-        leg_parties.chain(self.allocations.iter().map(|(_, locked)| locked.payer))
+        let issuer = self.legs.first().filter(|_| self.is_forced()).map(|leg| leg.asset.issuer);
+        leg_parties.chain(self.allocations.iter().map(|(_, locked)| locked.payer)).chain(issuer)
+    }
+
+    /// Whether the event is a payment that the asset's issuer and its controller made from a holder's funds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_forced(&self) -> bool {
+        (self.kind, self.terms) == (EventKind::Paid, None)
+            && is_forced_payment(&self.legs, self.references.iter().map(|(owner, _)| owner))
     }
 
     /// Whether `party` attached `reference` to this event.
@@ -183,9 +193,13 @@ const fn event_kind_for_action(action: TermsAction) -> EventKind {
     }
 }
 
-/// Returns the event kind and leg of a payment to which `payer` attached a reference.
-fn payment_kind_and_leg(intent: &Intent, payer: Party, output: u16) -> Option<(EventKind, Leg)> {
-    match intent {
+/// Returns the event kind and leg of a payment to which `payer` attached a reference. In a forced transfer, the
+/// holder pays instead.
+fn payment_kind_and_leg(body: &Body, payer: Party, output: u16) -> Option<(EventKind, Leg)> {
+    if let Some(Force::Transfer(leg)) = Force::of(body) {
+        return Some((EventKind::Paid, leg));
+    }
+    match &body.intent {
         Intent::Movements(movements) => {
             let Contract::Position(position) = movements.outputs.get(usize::from(output))? else { return None };
             let mut issuances = movements.supply.iter().filter(|change| change.quantity.is_positive());

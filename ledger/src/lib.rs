@@ -52,6 +52,7 @@ pub mod books;
 mod audience;
 pub mod read_credential;
 pub mod policy;
+pub mod controls;
 
 pub use asset::{AssetType, Symbol};
 pub use contract::{Allocation, Contract, Grant, Position};

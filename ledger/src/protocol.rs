@@ -19,7 +19,7 @@
 //! | 10 | pruning waits for required provers; a new prover key cannot skip a refuted or inconclusive batch |
 //! | 11 | parties can have signing policies |
 //! | 12 | the attested position never skips an unproved batch; pruning can wait for the archive |
-//! | 13 | the ledger records which repository is its archive |
+//! | 13 | the ledger records which repository is its archive; issuers can have controls |
 
 use std::fmt;
 
@@ -65,6 +65,9 @@ impl Protocol {
     /// From this version on, the ledger records which repository is its archive, and ignores all others.
     #[doc(hidden)]
     pub const ARCHIVE_ID: Self = Self(13);
+    /// From this version on, issuers can have controls.
+    #[doc(hidden)]
+    pub const CONTROLS: Self = Self(13);
 
     /// The version with this number; `None` for 0.
     #[must_use]

@@ -2,9 +2,11 @@
 //!
 //! Codes 100–199 are stateless: they depend only on the transaction, which is never sequenced. Codes 200–299 are
 //! stateful: they depend on the log position and are recorded as outcomes, except [`Rejection::ValidityTooLong`]. If
-//! several reasons apply, the lowest code is reported, with four exceptions:
+//! several reasons apply, the lowest code is reported, with five exceptions:
 //!
 //! * A transaction's inputs are checked in the order in which they are listed, and so are its references.
+//! * [Issuer controls](crate::controls) are checked after all other stateful rules, and record
+//!   [`Rejection::MissingSigner`] as an outcome.
 //! * Signatures are verified last, after [`Rejection::NoteInvalid`].
 //! * If a group member fails stateless validation, the other members get [`Rejection::GroupMemberRejected`].
 //! * [`Rejection::GroupMemberSequenced`] rejects a group before its members are checked.
@@ -14,6 +16,7 @@ use std::io::{self, Read, Write};
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::asset::AssetType;
+use crate::controls::RestrictionNotice;
 use crate::identifier::{OutputId, Party, TermsId, TransactionId};
 use crate::quantity::{LogTime, Quantity, Sequence};
 
@@ -121,9 +124,22 @@ pub struct RejectionEntry {
     pub advice: &'static str,
 }
 
-// Do not reword the rejections with code 120, or with codes 200 and above. Their meaning and advice appear in JSON
-// receipts, and released verifiers require an exact match. Code 120 can appear there if a faulty validator certifies an
-// overflowing command.
+/// The meaning and advice that receipts give for the rejections that have since been reworded, as two lines each.
+const RECEIPT_WORDING: &str = include_str!("rejection/receipt-wording.txt");
+
+impl Rejection {
+    /// Returns the meaning and the advice in a JSON receipt, which released verifiers compare with their own.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn receipt_wording(&self) -> (&'static str, &'static str) {
+        let prefix = format!("{} ", self.code());
+        let mut lines = RECEIPT_WORDING.lines().filter_map(|line| line.strip_prefix(&prefix));
+        let current = || CATALOGUE.iter().find(|it| it.code == self.code()).map(|it| (it.meaning, it.advice));
+        lines.next().zip(lines.next()).or_else(current).unwrap_or_default()
+    }
+}
+
+// The codes 116, 120 and from 200 appear in receipts. Before you reword one, add its wording to `RECEIPT_WORDING`.
 rejections! {
     /// The bytes are not the canonical encoding of one transaction.
     100 Malformed {} => "Encode the transaction with a client library for this protocol version, without trailing bytes.";
@@ -246,7 +262,7 @@ rejections! {
     120 Overflow {
         /// The asset whose sum overflows.
         asset: AssetType,
-    } => "Use smaller quantities: their sums have to fit, too.";
+    } => "Use smaller quantities, because their sums must also fit in 128 bits.";
     /// The inputs and supply changes of an asset do not add up to its outputs.
     121 NotConserved {
         /// The asset whose inputs and outputs differ.
@@ -285,24 +301,23 @@ rejections! {
     } => "Have the note's party sign. Attach references to a positive position, or to proposed or settled terms \
          that include the party. The limits are 38 decimals, 1,024 notes per transaction and one note per \
          transfer command.";
-    /// The transaction came too late: log time had reached its `valid_until`.
+    /// The transaction expired before it entered the log.
     200 Expired {
         /// The log time of the batch that sequenced the expired transaction.
         log_time: LogTime,
-    } => "Nothing happened. Build it again with a later valid_until.";
-    /// `valid_until` is further in the future than the limit allows. The transaction has no place in the order. The same
-    /// bytes can get one later, when `valid_until` is near enough.
+    } => "Nothing was changed. Build the transaction again with a later `valid_until`.";
+    /// `valid_until` is further in the future than the limit allows, so the transaction did not enter the log.
     201 ValidityTooLong {
         /// The latest `valid_until` that was allowed.
         latest: LogTime,
-    } => "Use an earlier valid_until, or submit the same bytes again later.";
-    /// The ledger does not contain the head that the client signed. Either the head is older than the history that is
-    /// kept, or the ledger forked or was rolled back.
+    } => "Use an earlier `valid_until`, or resubmit the same bytes later.";
+    /// The ledger does not contain the head that the client signed. Either the head has been pruned, or the ledger
+    /// forked or was rolled back.
     202 HeadUnknown {
         /// The transaction count of the head that the client signed.
         size: Sequence,
-    } => "If the head is older than the history that is kept, sign a newer one. Otherwise stop, and compare heads \
-          with other parties: this is not the ledger that you saw before.";
+    } => "If the head was pruned, sign a newer one. Otherwise stop, and compare heads with other parties, because \
+          this is not the ledger that you saw before.";
     /// An allocation is returned as expired before its expiry.
     203 NotYetExpired {
         /// Index of the input.
@@ -317,15 +332,14 @@ rejections! {
         /// The log time at which the allocation expired.
         expires_at: LogTime,
     } => "Return the allocation and propose again with a later expiry.";
-    /// An input does not exist: no transaction up to this place in the order created it with this content. Or it was
-    /// consumed, and the history since its creation is no longer kept.
+    /// An input does not exist at this log position, or it was spent and its history has been pruned.
     205 InputUnknown {
         /// Index of the input.
         input: u16,
         /// The id of the unknown output that the input refers to.
         output: OutputId,
     } => "Check the input's origin and content. If another transaction creates it, submit that one first.";
-    /// An input was consumed earlier in the order.
+    /// An input was already spent.
     206 InputSpent {
         /// Index of the input.
         input: u16,
@@ -333,15 +347,16 @@ rejections! {
         output: OutputId,
         /// The earlier transaction that spent the output.
         winner: TransactionId,
-    } => "Another transaction won the race. Choose other inputs and build a new transaction; resending this one never helps.";
-    /// A referenced grant does not exist: no transaction up to this place in the order created it with this content.
+    } => "Another transaction spent it first. Build a new transaction with other inputs, because resubmitting this \
+          one cannot succeed.";
+    /// A referenced grant does not exist at this log position.
     207 ReferenceUnknown {
         /// Index of the reference.
         reference: u16,
         /// The output id of the unknown grant.
         output: OutputId,
     } => "Check the grant's origin and content.";
-    /// A referenced grant was revoked earlier in the order.
+    /// A referenced grant was already revoked.
     208 ReferenceSpent {
         /// Index of the reference.
         reference: u16,
@@ -350,13 +365,13 @@ rejections! {
         /// The transaction that revoked the grant.
         winner: TransactionId,
     } => "Ask the issuer for a new grant.";
-    /// Another member of the atomic group was rejected, so the whole group was.
+    /// Another member of the atomic group was rejected, so the whole group was rejected.
     209 GroupMemberRejected {
         /// Index of the first rejected member in the group.
         member: u16,
         /// The error code of the atomic group's first rejected transaction.
         code: u16,
-    } => "Read the reason of the member that the error names. Then build the whole group again.";
+    } => "Correct the member that the error names, and build the whole group again.";
     /// The payer's positions hold less than the command needs.
     210 InsufficientFunds {
         /// The payer that has insufficient funds.
@@ -373,26 +388,27 @@ rejections! {
         /// The asset that is spread over too many positions.
         asset: AssetType,
     } => "Merge the payer's positions first.";
-    /// Another member of the atomic group already had a place in the order, alone or in another group. So the group can
-    /// no longer happen as a whole.
+    /// Another member of the atomic group is already in the log, so the group can no longer commit as a whole.
     212 GroupMemberSequenced {
         /// The index in the atomic group of the first transaction that was already sequenced.
         member: u16,
-    } => "Look up the outcome of the member that the error names. Then build a new group of what is still to be done.";
+    } => "Look up the outcome of the member that the error names, and build a new group from the remaining \
+          transactions.";
     /// The transaction proposes or settles terms that have already settled.
     213 TermsSettled {
         /// The id of the terms that have already settled. If there are several, the lowest id is reported.
         terms: TermsId,
         /// The earlier transaction that settled the terms.
         winner: TransactionId,
-    } => "The trade is done: look up the transaction that settled it. Another trade with equal legs needs a nonce of its own.";
-    /// The party has used this reference before, or the asset is described already.
+    } => "The trade has settled, in the transaction `winner`. Another trade with the same legs needs its own nonce.";
+    /// The party has already used this reference, or the asset already has a description.
     214 NoteRepeated {
         /// The index of the repeated note. If there are several, the note with the lowest id is reported.
         note: u16,
         /// The earlier transaction that committed a note with the same id.
         winner: TransactionId,
-    } => "If the same was sent twice, it is done: look up the earlier transaction. Another settlement needs a reference of its own.";
+    } => "If you repeated a write, it has already committed, in the transaction `winner`. A different settlement \
+          needs its own reference.";
 }
 
 /// The part of a transaction that caused a rejection.
@@ -412,6 +428,9 @@ pub enum Part {
 
 impl std::fmt::Display for Rejection {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if let Some(notice) = RestrictionNotice::of(self) {
+            return write!(formatter, "{} {}: {notice}", self.code(), RestrictionNotice::NAME);
+        }
         let entry = CATALOGUE.iter().find(|entry| entry.code == self.code());
         let meaning = entry.map_or("", |entry| entry.meaning);
         write!(formatter, "{} {}: {meaning}", self.code(), self.name())?;

@@ -4,6 +4,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::asset::AssetType;
 use crate::contract::Contract;
+use crate::controls::Flag;
 use crate::identifier::{Hash, OutputId, Party, TermsId, TransactionId};
 use crate::outcome::RecordedOutcome;
 use crate::quantity::{LogTime, Sequence};
@@ -84,4 +85,13 @@ pub trait LedgerView: Sync {
     /// # Errors
     /// Fails if the storage cannot be read.
     fn positions(&self, owner: &Party, asset: &AssetType, limit: usize) -> Result<Vec<LiveOutput>, ViewFault>;
+
+    /// Returns the number of a flag's unspent grants. Only transactions with a controlled asset need this.
+    ///
+    /// # Errors
+    /// Fails if the view does not support issuer controls.
+    #[doc(hidden)]
+    fn grant_count(&self, _flag: &Flag) -> Result<i128, ViewFault> {
+        Err(ViewFault("a transaction moves a controlled asset, but this view has no flags".into()))
+    }
 }

@@ -16,6 +16,7 @@ pub mod reads;
 mod policies;
 mod references;
 mod reconciliation;
+mod holders;
 pub mod status;
 pub mod submit;
 pub mod updates;

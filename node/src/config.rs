@@ -484,7 +484,7 @@ fn resolve_scrub_options(rate: Option<u64>, interval: Option<&str>) -> Result<Sc
 
 fn parse_state_hash(text: &str) -> Result<ledger::Hash, ConfigFault> {
     text.trim().to_ascii_lowercase().parse().map_err(|_reason| {
-        let advice = "specify the 64 hexadecimal digits that `seriatim verify backup` prints as the state";
+        let advice = "specify the 64 hexadecimal digits that `seriatim backup verify` prints as the state";
         ConfigFault::InvalidSettings(format!("--accept-state {text:?} is not a hash: {advice}"))
     })
 }

@@ -37,7 +37,7 @@ use sequencer::Sequencer;
 use state::LedgerState;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
-use validator::{PolicyValidationCost, ValidatorPool};
+use validator::{BundleFormat, PolicyValidationCost, ValidatorPool};
 
 use crate::clocks::ClusterClocks;
 use crate::disk_reserve::DiskReserve;
@@ -154,9 +154,9 @@ pub enum AdmissionRefusal {
     /// The submission is invalid.
     #[error("{0}")]
     Malformed(String),
-    /// The submission uses signing policies, which too few validators support.
-    #[error("too few validators support signing policies: ask an operator to upgrade the validators")]
-    OutdatedValidators,
+    /// The submission uses a feature that too few validators support.
+    #[error("too few validators support {}: ask an operator to upgrade the validators", .0.feature())]
+    OutdatedValidators(BundleFormat),
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopping,
@@ -394,9 +394,7 @@ impl Gateway {
             return Ok(self.reject_too_large(&members, long.len()));
         }
         let policy_work = PolicyValidationCost::estimate(&members);
-        if policy_work.uses_policies() && self.has_outdated_validators() {
-            return Err(AdmissionRefusal::OutdatedValidators);
-        }
+        self.check_validators_support(policy_work.format())?;
         let (reply, decisions) = oneshot::channel();
         let stamp = self.0.dependencies.newest_head.borrow().size;
         let pending = PendingSubmission {
@@ -421,9 +419,12 @@ impl Gateway {
         Ok(decisions)
     }
 
-    fn has_outdated_validators(&self) -> bool {
+    fn check_validators_support(&self, format: BundleFormat) -> Result<(), AdmissionRefusal> {
         let GatewayDependencies { validator_pool: pool, state, .. } = &self.0.dependencies;
-        pool.is_missing_policy_support(&state.configuration().validators)
+        match format > BundleFormat::Plain && pool.lacks_support_for(format, &state.configuration().validators) {
+            true => Err(AdmissionRefusal::OutdatedValidators(format)),
+            false => Ok(()),
+        }
     }
 
     /// Rejects every transaction in an atomic group because one of them is too large.

@@ -4,6 +4,7 @@
 //!
 //! Formulas that the prover solves reuse the same symbol names, so the solver's memory does not grow with the ledger.
 
+mod flags;
 mod history;
 mod policies;
 
@@ -57,6 +58,7 @@ impl Encoder<'_> {
     fn encode(mut self, pattern: &Pattern) -> Formula {
         match pattern {
             Pattern::History(pattern) => self.encode_history(pattern),
+            Pattern::Flag(pattern) => self.encode_flag(pattern),
             Pattern::Transaction(pattern) => self.encode_transaction(pattern),
             Pattern::RealTimeOrder(pattern) => self.encode_real_time_order(pattern),
             Pattern::Balance(pattern) => self.encode_balance(pattern),
@@ -171,12 +173,12 @@ impl Encoder<'_> {
         }));
         let agrees = all(checks.iter().map(|check| claimed_result.agrees_with(check)));
         self.require(Outcome, &agrees, "its outcome contradicts a deadline or its signed head");
-        // Add the check of the output, terms or note that caused the rejection. A separate history obligation proves
-        // that this check fails.
+        // Add the check of the object that caused the rejection. That object's own obligation proves that this check
+        // fails.
         checks.extend(
             pattern
                 .failed_access_role
-                .map(|role| ObjectUse::from_role(role).build_unspent_check(int_literal(0), &int_literal(0))),
+                .map(|role| ObjectUse::from_role(role).build_check(int_literal(0), &int_literal(0))),
         );
         let is_justified =
             claimed_result.has_valid_cause(any(checks.iter().map(|check| claimed_result.fails_at_check(check))));

@@ -20,7 +20,8 @@ use crate::pattern::{AccessRole, ENCODER_VERSION, Pattern};
 const SMT_FILE_LEGEND: &str = "\
 An object is an output, the terms of a trade, or a note such as a payment reference. Its state is 0 if it was never created,
 W if writer W created it, and -W if writer W spent it. A result is 0 (passes), 1 (skipped with its group) or a rejection code.
-Checks run in the order of their stage and then their index, and the first one that fails gives the result.";
+Checks run in the order of their stage and then their index, and the first one that fails gives the result.
+A flag is an object that records a freeze, a pause or an entry on an allow list. Its state is its number of grants.";
 
 /// An SMT-LIB file with a single `check-sat` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -178,6 +179,9 @@ fn describe_history(index: &BatchIndex<'_>, object: usize) -> String {
     let title = match index.objects[object].identity {
         ObjectIdentity::Output(output) => format!("The history of output {}", output.id),
         ObjectIdentity::TermsOrNote(key) => format!("The history of the terms or note {key}"),
+        ObjectIdentity::Flag(flag) => {
+            format!("The history of the flag {} of controller {} for {}", flag.symbol, flag.controller, flag.owner)
+        }
     };
     let lines = index.accessing_transactions(object).map(|(transaction, role)| {
         let action = match role {
@@ -187,6 +191,9 @@ fn describe_history(index: &BatchIndex<'_>, object: usize) -> String {
             AccessRole::ProposedTerms => "proposes the terms",
             AccessRole::SettledTerms => "settles the terms",
             AccessRole::Note => "uses the note",
+            AccessRole::ClearFlag => "needs it to be clear",
+            AccessRole::SetFlag => "needs it to be set",
+            AccessRole::ChangedFlag => "changes it",
         };
         format!(
             "\n  {} {action} ({})",

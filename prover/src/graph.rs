@@ -1,10 +1,12 @@
 //! The dependency graph of a chunk or batch: conflicts between transactions, the possible parallelism, and the
 //! connected components. Takes time linear in the number of named outputs and signers.
 
+use checker::controls::{Flag, flag_changes, flag_checks};
 use checker::{Chunk, Entry};
+use ledger::controls::RestrictionNotice;
 use ledger::dependency::{Conflict, ConflictKind, Dependencies};
 use ledger::effects::Effects;
-use ledger::identifier::tagged_hash;
+use ledger::identifier::{canonical_bytes, tagged_hash};
 
 use ledger::{Intent, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 
@@ -54,8 +56,11 @@ impl Graph {
     pub fn from_chunk(chunk: &Chunk) -> Result<Self, checker::Finding> {
         let index = BatchIndex::from_chunks(&[chunk])?;
         let components = index.connected_component_indexes();
-        let effects: Vec<Effects> =
-            chunk.entries.iter().map(|entry| with_policy_accesses(transaction_effects(chunk, entry), entry)).collect();
+        let effects: Vec<Effects> = chunk
+            .entries
+            .iter()
+            .map(|entry| with_policy_and_flag_accesses(transaction_effects(chunk, entry), entry))
+            .collect();
         let effects_by_transaction: Vec<(TransactionId, &Effects)> =
             chunk.entries.iter().map(Entry::id).zip(&effects).collect();
         let dependencies = Dependencies::of(&effects_by_transaction);
@@ -89,8 +94,11 @@ impl Graph {
 }
 
 fn graph_node(entry: &Entry) -> GraphNode {
-    let rejection_name =
-        if let RecordedOutcome::Rejected(reason) = &entry.outcome { Some(reason.name()) } else { None };
+    let rejection_name = if let RecordedOutcome::Rejected(reason) = &entry.outcome {
+        Some(RestrictionNotice::name_of(reason))
+    } else {
+        None
+    };
     let lost_to = conflicting_transaction(entry);
     GraphNode {
         transaction: entry.id(),
@@ -104,11 +112,15 @@ fn graph_node(entry: &Entry) -> GraphNode {
 
 /// Adds signing policy accesses to `effects`: a read for each signer, even if it has no policy, and a write for a
 /// policy change. Each policy is represented by a synthetic terms id, because the dependency analysis treats proposed
-/// terms as reads and settled terms as writes.
-fn with_policy_accesses(mut effects: Effects, entry: &Entry) -> Effects {
+/// terms as reads and settled terms as writes. Flags are added in the same way.
+fn with_policy_and_flag_accesses(mut effects: Effects, entry: &Entry) -> Effects {
     let name = |party: &Party| TermsId::from_bytes(tagged_hash(b"seriatim pgraph.", &[party.as_bytes()]));
     effects.proposed.extend(entry.received.transaction().body.signers.iter().map(name));
     effects.settled.extend(entry.received.policy_change().map(|signed| name(&signed.change.party)));
+    let body = &entry.received.transaction().body;
+    let name = |flag: Flag| TermsId::from_bytes(tagged_hash(b"seriatim fgraph.", &[&canonical_bytes(&flag)]));
+    effects.proposed.extend(flag_checks(body).into_iter().map(|check| name(check.flag)));
+    effects.settled.extend(flag_changes(&body.intent).into_keys().map(name));
     effects
 }
 

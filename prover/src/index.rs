@@ -1,9 +1,10 @@
-//! Indexes all chunks of a batch: the objects (outputs, terms and notes) that each transaction accesses, the history of
-//! each object, and the connected components of dependent transactions.
+//! Indexes all chunks of a batch: the objects (outputs, terms, notes and flags) that each transaction accesses, the
+//! history of each object, and the connected components of dependent transactions.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
+use checker::controls::{self, Flag, FlagCheck};
 use checker::evidence::TouchedOutputIndex;
 use checker::{Chunk, Counterexample, Entry, Fate, Finding, Invariant, Touched, commands, notes, rules};
 use foldhash::fast::RandomState;
@@ -24,6 +25,7 @@ pub(crate) struct BatchIndex<'a> {
     /// command.
     objects_by_output_id: HashMap<&'a OutputId, usize, RandomState>,
     objects_by_terms_or_note_id: HashMap<TermsId, usize, RandomState>,
+    objects_by_flag: HashMap<Flag, usize, RandomState>,
 }
 
 #[derive(Debug)]
@@ -31,6 +33,8 @@ pub(crate) struct IndexedTransaction<'a> {
     pub(crate) chunk: &'a Chunk,
     pub(crate) entry: &'a Entry,
     pub(crate) submission_index: usize,
+    /// For a rejection by an issuer's controls, the index of the access that it cites.
+    pub(crate) cited_flag_access: Option<usize>,
     occurrence_range: Range<usize>,
 }
 
@@ -47,6 +51,7 @@ pub(crate) enum ObjectIdentity<'a> {
     Output(&'a Touched),
     /// A set of trade terms or a note, identified by the key under which the ledger records its use.
     TermsOrNote(TermsId),
+    Flag(Flag),
 }
 
 #[derive(Debug)]
@@ -94,6 +99,7 @@ impl<'a> BatchIndex<'a> {
                 .map(|output| index.add_listed_output(output, needs_ids))
                 .collect::<Result<Vec<_>, _>>()?;
             let find = |origin: &Origin, contract: &Contract| Some(objects[touched_outputs.find(origin, contract)?]);
+            let mut grant_counts = ClaimedGrantCounts::default();
             for unit in chunk.units() {
                 let first = index.transactions.len();
                 for entry in &chunk.entries[unit] {
@@ -103,6 +109,7 @@ impl<'a> BatchIndex<'a> {
                         chunk,
                         entry,
                         submission_index: unit,
+                        cited_flag_access: None,
                         occurrence_range: mentions,
                     });
                     index.add_outputs(entry, &find).ok_or_else(|| {
@@ -110,7 +117,11 @@ impl<'a> BatchIndex<'a> {
                             .naming(entry.id(), Some(entry.sequence))
                     })?;
                     index.add_terms_and_notes(entry, terms_settle_once);
+                    if !chunk.grant_counts.is_empty() {
+                        index.add_flags(chunk, entry, &mut grant_counts)?;
+                    }
                 }
+                grant_counts.end_submission(index.transactions[first].entry.outcome.is_committed());
                 index.submission_ranges.push(first..index.transactions.len());
             }
             for (object, output) in objects.iter().zip(&chunk.touched) {
@@ -187,6 +198,39 @@ impl<'a> BatchIndex<'a> {
         }
     }
 
+    /// Adds the flags that a transaction reads, in order of precedence, and then those that it changes.
+    ///
+    /// A rejection can fit several flags, such as a holder's freeze and its entry on the allow list. `counts` serves
+    /// only to choose the one that it cites. The solver verifies that choice.
+    fn add_flags(&mut self, chunk: &Chunk, entry: &Entry, counts: &mut ClaimedGrantCounts) -> Result<(), Finding> {
+        let body = &entry.received.transaction().body;
+        let (checks, changes) = (controls::flag_checks(body), controls::flag_changes(&body.intent));
+        let cited = checks.iter().enumerate();
+        let cited =
+            cited.filter(|(_, it)| matches!(&entry.outcome, RecordedOutcome::Rejected(why) if *why == it.rejection));
+        let cited = cited.min_by_key(|(_, check)| counts.passes(chunk, check)).map(|(number, _)| number);
+        let transaction = self.transactions.last_mut().expect("the transaction has been added");
+        transaction.cited_flag_access = cited.map(|number| transaction.occurrence_range.len() + number);
+        let reads =
+            checks.iter().map(|it| (it.flag, if it.needs_grant { AccessRole::SetFlag } else { AccessRole::ClearFlag }));
+        for (flag, role) in reads.chain(changes.keys().map(|flag| (*flag, AccessRole::ChangedFlag))) {
+            if !chunk.grant_counts.contains_key(&flag) {
+                let counterexample = Counterexample::new(Invariant::Completeness, "the evidence omits a flag");
+                return Err(counterexample.naming(entry.id(), Some(entry.sequence)).into());
+            }
+            let object = *self.objects_by_flag.entry(flag).or_insert_with(|| {
+                self.objects
+                    .push(IndexedObject { identity: ObjectIdentity::Flag(flag), first_and_last_occurrence: None });
+                self.objects.len() - 1
+            });
+            self.add_access(object, role);
+        }
+        counts
+            .tentative
+            .extend(changes.into_iter().map(|(flag, (up, down))| (flag, i128::from(up) - i128::from(down))));
+        Ok(())
+    }
+
     /// Records that the most recently added transaction accesses `object` in the given role.
     fn add_access(&mut self, object: usize, role: AccessRole) {
         let transaction = self.transactions.len() - 1;
@@ -207,12 +251,12 @@ impl<'a> BatchIndex<'a> {
     pub(crate) fn output(&self, object: usize) -> Option<&'a Touched> {
         match self.objects[object].identity {
             ObjectIdentity::Output(output) => Some(output),
-            ObjectIdentity::TermsOrNote(_) => None,
+            ObjectIdentity::TermsOrNote(_) | ObjectIdentity::Flag(_) => None,
         }
     }
 
     /// Returns the objects that a transaction accesses: its inputs, references and outputs, then its terms and notes
-    /// sorted by id.
+    /// sorted by id, and then its flags.
     pub(crate) fn accesses(&self, transaction: usize) -> impl Iterator<Item = (usize, AccessRole)> {
         self.object_occurrences[self.transactions[transaction].occurrence_range.clone()].iter().filter_map(|mention| {
             match mention.kind {
@@ -273,6 +317,28 @@ impl<'a> BatchIndex<'a> {
             signers.iter().filter_map(|party| policy_writers.get(party)).for_each(|changer| sets.join(*changer, *unit));
         }
         sets.into_set_indexes()
+    }
+}
+
+/// The changes to the flags within a chunk so far, according to the claimed outcomes.
+#[derive(Default)]
+struct ClaimedGrantCounts {
+    committed: BTreeMap<Flag, i128>,
+    /// The changes by earlier members of the current atomic group.
+    tentative: Vec<(Flag, i128)>,
+}
+
+impl ClaimedGrantCounts {
+    fn passes(&self, chunk: &Chunk, FlagCheck { flag, needs_grant, .. }: &FlagCheck) -> bool {
+        let prior = chunk.grant_counts.get(flag).copied().map(i128::from);
+        let tentative = self.tentative.iter().filter(|(changed, _)| changed == flag).map(|(_, change)| *change);
+        (tentative.chain(prior).chain(self.committed.get(flag).copied()).sum::<i128>() > 0) == *needs_grant
+    }
+
+    fn end_submission(&mut self, is_committed: bool) {
+        for (flag, change) in self.tentative.drain(..).filter(|_| is_committed) {
+            *self.committed.entry(flag).or_default() += change;
+        }
     }
 }
 

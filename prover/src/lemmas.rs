@@ -1,9 +1,9 @@
 //! The theorem behind every attestation: if a batch's obligations hold, the batch is linearizable and preserves the
 //! ledger's invariant.
 //!
-//! The ledger state and each transaction are modelled as functions over all objects (outputs, terms and notes). The
-//! lemmas therefore hold for any number of inputs and outputs, and for all ids, amounts and positions. Each lemma is
-//! the base case or the step of an induction, which `docs/concepts/proofs.md` describes.
+//! The ledger state and each transaction are modelled as functions over all objects (outputs, terms, notes and flags).
+//! The lemmas therefore hold for any number of inputs and outputs, and for all ids, amounts and positions. Each lemma
+//! is the base case or the step of an induction, which `docs/concepts/proofs.md` describes.
 
 mod invariant;
 mod serial;
@@ -36,6 +36,8 @@ pub fn lemmas() -> Vec<Lemma> {
         invariant::grants_lemma(),
         invariant::unspent_total_lemma(),
         invariant::supply_lemma(),
+        invariant::flag_count_lemma(),
+        invariant::restriction_lemma(),
         serial::commutation_lemma(),
         serial::rollback_lemma(),
         serial::serial_execution_start_lemma(),

@@ -2,8 +2,10 @@
 //!
 //! Each object of a batch yields a [`HistoryPattern`]. Each transaction yields a [`TransactionPattern`], an
 //! [`RealTimeOrderPattern`], and a [`BalancePattern`] for each asset that it moves. An atomic group adds a
-//! [`GroupPattern`]. Signers and policy changes add the patterns in [`policies`].
+//! [`GroupPattern`]. Signers and policy changes add the patterns in [`policies`], and each flag of an issuer's controls
+//! adds a [`FlagPattern`].
 
+pub mod flags;
 pub mod history;
 pub mod policies;
 
@@ -11,12 +13,13 @@ use borsh::BorshSerialize;
 use ledger::Hash;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 
+use self::flags::FlagPattern;
 use self::history::HistoryPattern;
 use self::policies::{PolicyChangePattern, PolicyOrderPattern, QuorumPattern};
 use crate::version::solver_version;
 
 /// The version of the rules, lemmas, patterns and their encoding. A test pins each version to a digest of its lemmas.
-pub const ENCODER_VERSION: u16 = 6;
+pub const ENCODER_VERSION: u16 = 7;
 
 /// The structure of one proof obligation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
@@ -38,13 +41,15 @@ pub enum Pattern {
     Quorum(QuorumPattern),
     /// Proves that a signing policy change is valid in the party's state, and has the claimed effect.
     PolicyChange(PolicyChangePattern),
+    /// Proves that each outcome agrees with a flag's grants at the transaction's log position.
+    Flag(FlagPattern),
 }
 
 impl Pattern {
     /// Reduces this pattern to canonical patterns of bounded size, and calls `visit` with each. Proving all of them
     /// proves `self`.
     ///
-    /// * A long history is divided into windows.
+    /// * A long history, or that of a flag, is divided into windows.
     /// * Amounts of the same kind and sign in a balance are replaced by their sum, which has that same sign.
     /// * Adjacent identical members of an atomic group are merged. This is sound because at most one member fails, so
     ///   they either all precede it or all follow it.
@@ -55,6 +60,7 @@ impl Pattern {
                 Some(windows) => windows.for_each(|window| visit(&Self::History(window))),
                 None => visit(self),
             },
+            Self::Flag(full) => full.windows().for_each(|window| visit(&Self::Flag(window))),
             Self::Balance(full) => {
                 visit(&Self::Balance(BalancePattern { amounts: sorted_set(full.amounts.iter().copied()), ..*full }))
             }
@@ -77,6 +83,7 @@ impl Pattern {
             Self::History(pattern) => pattern.events.iter().filter_map(|event| event.access()).count(),
             Self::Group(pattern) => pattern.members.len(),
             Self::PolicyOrder(pattern) => pattern.accesses.len(),
+            Self::Flag(pattern) => pattern.accesses.len(),
             Self::Transaction(_)
             | Self::RealTimeOrder(_)
             | Self::Balance(_)
@@ -99,6 +106,7 @@ impl Pattern {
             Self::Balance(pattern) => size_of_val(pattern.amounts.as_slice()),
             Self::Group(pattern) => size_of_val(pattern.members.as_slice()),
             Self::PolicyOrder(pattern) => size_of_val(pattern.accesses.as_slice()),
+            Self::Flag(pattern) => size_of_val(pattern.accesses.as_slice()),
             Self::Quorum(pattern) => size_of_val(pattern.key_count_per_class.as_slice()),
             Self::RealTimeOrder(_) | Self::PolicyChange(_) => 0,
         }
@@ -160,7 +168,7 @@ pub enum RelativeIndex {
     Greater,
 }
 
-/// The way in which a transaction uses an output, terms or a note.
+/// The way in which a transaction uses an output, terms, a note or a flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub enum AccessRole {
     /// The transaction consumes the output.
@@ -175,15 +183,30 @@ pub enum AccessRole {
     SettledTerms,
     /// The transaction commits the note.
     Note,
+    /// The transaction requires the flag to have no grant, because it would be a freeze or a pause.
+    ClearFlag,
+    /// The transaction requires the flag to have a grant, because it is an entry on an allow list.
+    SetFlag,
+    /// The transaction creates or revokes grants of the flag.
+    ChangedFlag,
 }
 
 impl AccessRole {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Input, Self::ReferenceInput, Self::CreatedOutput, Self::ProposedTerms, Self::SettledTerms, Self::Note];
+    pub(crate) const ALL: [Self; 9] = [
+        Self::Input,
+        Self::ReferenceInput,
+        Self::CreatedOutput,
+        Self::ProposedTerms,
+        Self::SettledTerms,
+        Self::Note,
+        Self::ClearFlag,
+        Self::SetFlag,
+        Self::ChangedFlag,
+    ];
 
     /// Returns whether a successful transaction modifies an object that it uses in this role.
     pub(crate) const fn writes(self) -> bool {
-        !matches!(self, Self::ReferenceInput | Self::ProposedTerms)
+        !matches!(self, Self::ReferenceInput | Self::ProposedTerms | Self::ClearFlag | Self::SetFlag)
     }
 }
 

@@ -10,6 +10,8 @@
 //! | 0 | It was never created. |
 //! | `w` > 0 | Transaction `w` created it, and it is unspent. |
 //! | −`w` | Transaction `w` spent it. |
+//!
+//! A flag of an issuer's controls is an object too. Its state is the number of its unspent grants.
 
 use z3::ast::{Bool, Int};
 
@@ -21,6 +23,7 @@ pub(crate) const SUCCESS_CODE: u16 = 0;
 /// The result code of a group member that is not executed.
 pub(crate) const SKIPPED_CODE: u16 = 1;
 // The codes of `ledger::Rejection`, which never change.
+const RESTRICTED_CODE: u16 = 116;
 pub(crate) const TRANSACTION_EXPIRED_CODE: u16 = 200;
 pub(crate) const HEAD_UNKNOWN_CODE: u16 = 202;
 pub(crate) const NOT_YET_EXPIRED_CODE: u16 = 203;
@@ -36,7 +39,7 @@ const NOTE_REPEATED_CODE: u16 = 214;
 
 /// The rejection codes, grouped into validation stages in order of precedence. Stages are numbered from 1. Within a
 /// stage, inputs and other objects are checked in the order in which the transaction lists them.
-const CODES_BY_VALIDATION_STAGE: [&[u16]; 11] = [
+const CODES_BY_VALIDATION_STAGE: [&[u16]; 12] = [
     &[TRANSACTION_EXPIRED_CODE],
     &[HEAD_UNKNOWN_CODE],
     &[NOT_YET_EXPIRED_CODE],
@@ -47,6 +50,7 @@ const CODES_BY_VALIDATION_STAGE: [&[u16]; 11] = [
     &[TOO_FRAGMENTED_CODE],
     &[TERMS_SETTLED_CODE],
     &[NOTE_REPEATED_CODE],
+    &[RESTRICTED_CODE],
     &[SUCCESS_CODE],
 ];
 
@@ -169,12 +173,17 @@ impl ExecutionResult {
     }
 }
 
-/// The symbolic conditions under which a transaction reads, spends or creates an object (an output, terms or a note).
+/// The symbolic conditions under which a transaction reads, spends, creates or changes an object.
 pub(crate) struct ObjectUse {
-    /// The condition that the transaction reads the object, and therefore requires it to be unspent.
+    /// The condition that the transaction reads the object, so that its outcome depends on the state.
     pub(crate) is_read: Bool,
     pub(crate) is_spent: Bool,
     pub(crate) is_created: Bool,
+    pub(crate) is_flag_change: Bool,
+    /// The grants that a change of a flag creates, less those that it revokes.
+    pub(crate) grant_count_change: Int,
+    is_flag_read: Bool,
+    needs_clear_flag: Bool,
     validation_stage: Int,
     code_if_absent: Int,
     code_if_spent: Int,
@@ -183,7 +192,8 @@ pub(crate) struct ObjectUse {
 impl ObjectUse {
     /// Creates an `ObjectUse` from `has_role`, which gives the condition for each role. If no condition holds, the
     /// transaction does not access the object.
-    pub(crate) fn from_roles(has_role: &dyn Fn(AccessRole) -> Bool) -> Self {
+    pub(crate) fn from_roles(has_role: &dyn Fn(AccessRole) -> Bool, grant_count_change: Int) -> Self {
+        let is_flag_read = any([AccessRole::ClearFlag, AccessRole::SetFlag].map(has_role));
         let readers = [
             (has_role(AccessRole::Input), INPUT_UNKNOWN_CODE, INPUT_SPENT_CODE),
             (has_role(AccessRole::ReferenceInput), REFERENCE_UNKNOWN_CODE, REFERENCE_SPENT_CODE),
@@ -193,6 +203,7 @@ impl ObjectUse {
                 TERMS_SETTLED_CODE,
             ),
             (has_role(AccessRole::Note), NOTE_REPEATED_CODE, NOTE_REPEATED_CODE),
+            (is_flag_read.clone(), RESTRICTED_CODE, RESTRICTED_CODE),
         ];
         let by_role = |value: &dyn Fn(u16, u16) -> Int| {
             let possible_readers = readers.iter().filter(|(applies, ..)| applies.as_bool() != Some(false));
@@ -204,6 +215,10 @@ impl ObjectUse {
             is_read: any(readers.iter().map(|(applies, ..)| applies.clone())),
             is_spent: any([AccessRole::Input, AccessRole::SettledTerms, AccessRole::Note].map(has_role)),
             is_created: has_role(AccessRole::CreatedOutput),
+            is_flag_change: has_role(AccessRole::ChangedFlag),
+            grant_count_change,
+            is_flag_read,
+            needs_clear_flag: has_role(AccessRole::ClearFlag),
             validation_stage: by_role(&|_, spent| validation_stage_of(&int_literal(spent))),
             code_if_absent: by_role(&|absent, _| int_literal(absent)),
             code_if_spent: by_role(&|_, spent| int_literal(spent)),
@@ -211,18 +226,21 @@ impl ObjectUse {
     }
 
     pub(crate) fn from_role(role: AccessRole) -> Self {
-        Self::from_roles(&|other| bool_literal(other == role))
+        Self::from_roles(&|other| bool_literal(other == role), int_literal(0))
     }
 
-    pub(crate) fn build_unspent_check(&self, index: Int, state: &Int) -> RuleCheck {
+    pub(crate) fn build_check(&self, index: Int, state: &Int) -> RuleCheck {
         let rejection = if_then_else(&is_spent(state), &self.code_if_spent, &self.code_if_absent);
-        let code = if_then_else(&is_unspent(state), &int_literal(SUCCESS_CODE), &rejection);
+        let success = int_literal(SUCCESS_CODE);
+        let [if_positive, otherwise] = [[&rejection, &success], [&success, &rejection]]
+            .map(|[for_clear_flag, for_others]| if_then_else(&self.needs_clear_flag, for_clear_flag, for_others));
+        let code = if_then_else(&is_unspent(state), &if_positive, &otherwise);
         RuleCheck {
             is_applicable: self.is_read.clone(),
             validation_stage: self.validation_stage.clone(),
             index_in_stage: index,
             result_code: code,
-            object_state: state.clone(),
+            object_state: if_then_else(&self.is_flag_read, &int_literal(0), state),
         }
     }
 
@@ -234,7 +252,9 @@ impl ObjectUse {
     /// Returns the object's state after executing the transaction whose id is `writer`.
     pub(crate) fn apply(&self, state: &Int, passes: &Bool, writer: &Int) -> Int {
         let unless_created = if_then_else(&all([passes.clone(), self.is_spent.clone()]), &writer.unary_minus(), state);
-        if_then_else(&all([passes.clone(), self.is_created.clone()]), writer, &unless_created)
+        let unless_flag = if_then_else(&all([passes.clone(), self.is_created.clone()]), writer, &unless_created);
+        let is_counted = all([passes.clone(), self.is_flag_change.clone()]);
+        if_then_else(&is_counted, &(state + &self.grant_count_change), &unless_flag)
     }
 }
 

@@ -19,6 +19,7 @@ pub mod pool;
 
 pub use announce::{AnnounceStatus, Announcer};
 pub use check::{BundleVerdicts, ParallelCompute, validate_bundle};
+pub use message::BundleFormat;
 pub use policy_work::PolicyValidationCost;
 pub use pool::{
     CertificateAvailability, CertifiedBundle, PoolCapacity, PoolFault, PoolMetrics, PoolOptions, ValidatorPool,

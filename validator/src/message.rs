@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! request       version u8 = 1, epoch u64 little-endian, then the bundle's bytes to the end
-//!               version u8 = 3 instead, if the bundle has a transaction of format 2
+//!               version u8 = 3 instead if the bundle has a transaction of format 2, or 4 if it has a forced one
 //!               from protocol 6 on prefixed by: version u8 = 2, the ledger's cluster, its group u16 little-endian
 //! reply         version u8 = 1, borsh of ValidateReply
 //! announcement  version u8 = 1, borsh of Announcement
@@ -29,10 +29,6 @@ const DEFAULT_FORMAT_VERSION: u8 = 1;
 const FORMAT_VERSION_WITH_LEDGER_ID: u8 = 2;
 /// Length in bytes of a request's ledger prefix: the version byte and the ledger's identity.
 const LEDGER_PREFIX_BYTES: usize = 35;
-
-/// The version byte of a request whose bundle uses signing policies. It makes older validators refuse the request,
-/// instead of wrongly rejecting its transactions as malformed.
-const FORMAT_VERSION_WITH_POLICIES: u8 = 3;
 
 /// The length of a request's header (version byte and epoch), in bytes.
 const REQUEST_HEADER_BYTES: usize = 9;
@@ -67,6 +63,38 @@ pub enum MessageFault {
     Malformed(#[source] io::Error),
 }
 
+/// The newest feature that a bundle uses. It determines the request's version, so that an older validator refuses the
+/// request instead of wrongly rejecting its transactions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BundleFormat {
+    /// Every validator supports the bundle.
+    Plain,
+    /// A transaction uses signing policies (transaction format 2), which need release 0.4.0.
+    Policies,
+    /// A transaction is forced by an issuer, which needs release 0.6.0.
+    Force,
+}
+
+impl BundleFormat {
+    const fn version(self) -> u8 {
+        match self {
+            Self::Plain => DEFAULT_FORMAT_VERSION,
+            Self::Policies => 3,
+            Self::Force => 4,
+        }
+    }
+
+    /// The feature's name, for messages.
+    #[must_use]
+    pub const fn feature(self) -> &'static str {
+        match self {
+            Self::Plain => "ordinary transactions",
+            Self::Policies => "signing policies",
+            Self::Force => "forced transfers",
+        }
+    }
+}
+
 /// A pool's request for verdicts on a bundle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ValidateRequest {
@@ -74,15 +102,15 @@ pub struct ValidateRequest {
     pub epoch: u64,
     /// The encoded bundle ([`ledger::bundle`]), which may be compressed.
     pub bundle: Bytes,
-    /// Whether any transaction in the bundle uses signing policies (transaction format 2).
-    pub uses_policies: bool,
+    /// The newest feature that the bundle uses.
+    pub format: BundleFormat,
 }
 
 impl ValidateRequest {
     /// Encodes the message.
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(REQUEST_HEADER_BYTES + self.bundle.len());
-        bytes.put_u8(if self.uses_policies { FORMAT_VERSION_WITH_POLICIES } else { DEFAULT_FORMAT_VERSION });
+        bytes.put_u8(self.format.version());
         bytes.put_u64_le(self.epoch);
         bytes.put_slice(&self.bundle);
         bytes.freeze()
@@ -110,10 +138,11 @@ impl ValidateRequest {
     pub fn decode(body: &Bytes) -> Result<Self, MessageFault> {
         let names_ledger = body.first() == Some(&FORMAT_VERSION_WITH_LEDGER_ID) && body.len() > LEDGER_PREFIX_BYTES;
         let body = &body.slice(if names_ledger { LEDGER_PREFIX_BYTES } else { 0 }..);
-        let uses_policies = body.first() == Some(&FORMAT_VERSION_WITH_POLICIES);
-        let mut header = if uses_policies { &body[1..] } else { strip_version(body)? };
+        let newer =
+            [BundleFormat::Policies, BundleFormat::Force].into_iter().find(|it| body.first() == Some(&it.version()));
+        let mut header = if newer.is_some() { &body[1..] } else { strip_version(body)? };
         let epoch = u64::deserialize(&mut header).map_err(MessageFault::Malformed)?;
-        Ok(Self { epoch, bundle: body.slice(REQUEST_HEADER_BYTES..), uses_policies })
+        Ok(Self { epoch, bundle: body.slice(REQUEST_HEADER_BYTES..), format: newer.unwrap_or(BundleFormat::Plain) })
     }
 }
 

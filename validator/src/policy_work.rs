@@ -6,9 +6,12 @@ use std::iter::Sum;
 use std::ops::Add;
 
 use borsh::BorshDeserialize;
+use ledger::controls::Force;
 use ledger::policy::PublicKey;
 use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{ClusterId, LogTime};
+
+use crate::message::BundleFormat;
 
 /// The cost of validating one Ed25519 key, expressed in bytes of ordinary transactions. It is about the size of a
 /// payment, which has one signature.
@@ -22,13 +25,14 @@ const ORDINARY_TRANSACTION_BYTES_MAX: usize = 2048;
 /// The number of further bytes that count as one more unit of work.
 const BYTES_PER_UNIT_OF_WORK: usize = 512;
 
-/// The work that signing policies add to validation, expressed in bytes of ordinary transactions.
+/// The work that signing policies add to validation, expressed in bytes of ordinary transactions, and the format that
+/// the transactions need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PolicyValidationCost(usize);
+pub struct PolicyValidationCost(usize, BundleFormat);
 
 impl PolicyValidationCost {
     /// No extra work, because no transaction uses signing policies (format 2).
-    pub const NONE: Self = Self(0);
+    pub const NONE: Self = Self(0, BundleFormat::Plain);
 
     /// Estimates the extra validation work for these encoded transactions. A quick filter avoids decoding most ordinary
     /// transactions.
@@ -39,10 +43,16 @@ impl PolicyValidationCost {
         decoded.filter(ReceivedTransaction::uses_policies).map(|received| Self::estimate_transaction(&received)).sum()
     }
 
-    /// Returns whether any transaction uses signing policies, which validators before protocol 11 cannot decode.
+    /// Returns the newest feature that any of the transactions uses.
+    #[must_use]
+    pub const fn format(self) -> BundleFormat {
+        self.1
+    }
+
+    /// Returns whether any transaction uses signing policies, as every forced transaction does.
     #[must_use]
     pub const fn uses_policies(self) -> bool {
-        self.0 > 0
+        !matches!(self.1, BundleFormat::Plain)
     }
 
     /// Returns the extra work in equivalent bytes, which is added to the transactions' size to estimate their
@@ -73,9 +83,8 @@ impl PolicyValidationCost {
                 P256_VALIDATION_COST_BYTES
             }
         };
-        // Return at least 1, because 0 means that no signing policy is used. A transaction that completes a key
-        // recovery uses a policy, but has no keys to verify.
-        Self(keys.map(weight).sum::<usize>().max(1))
+        let is_forced = Force::of(&received.transaction().body).is_some();
+        Self(keys.map(weight).sum(), if is_forced { BundleFormat::Force } else { BundleFormat::Policies })
     }
 }
 
@@ -83,7 +92,7 @@ impl Add for PolicyValidationCost {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        Self(self.0.saturating_add(other.0))
+        Self(self.0.saturating_add(other.0), self.1.max(other.1))
     }
 }
 

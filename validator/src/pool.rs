@@ -19,7 +19,7 @@
 //!   validator set. Each checks the bundle itself and signs with its own key, under the same rules as any validator.
 //! * If one certificate is enough, the node also validates small bundles itself, because that is cheaper than a remote
 //!   call ([`PoolOptions::local_validation_bytes_max`]).
-//! * An instance that refuses a bundle with signing policies is *outdated*. It gets only other bundles until a probe
+//! * An instance that refuses a bundle's format is *outdated*. It gets only bundles of older formats until a probe
 //!   shows that it has been upgraded.
 //! * Processes with the same key are instances of one validator. They share its work, and if one instance signs a false
 //!   verdict, all are faulty. Each instance gets a bundle at most once, and only one certificate of a validator counts.
@@ -48,6 +48,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::announce::ANNOUNCE_INTERVAL;
 use crate::check::{BundleVerdicts, INLINE_BUNDLE_BYTES_MAX, validate_bundle};
+use crate::message::BundleFormat;
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault, REFUSED_ANNOUNCEMENT, REFUSED_MALFORMED};
 use crate::policy_work::PolicyValidationCost;
 use call::{CallFault, EncodedRequest, VerifiedReply};
@@ -369,16 +370,16 @@ impl ValidatorPool {
         supply
     }
 
-    /// The addresses of the validators that are known not to support signing policies.
+    /// The addresses of the validators that are known to be outdated, each with the oldest format that it refuses.
     #[must_use]
-    pub fn addresses_without_policy_support(&self, set: &ValidatorSet) -> Vec<Address> {
-        self.inner.roster().addresses_without_policy_support(set)
+    pub fn outdated_validators(&self, set: &ValidatorSet) -> Vec<(Address, BundleFormat)> {
+        self.inner.roster().outdated_validators(set)
     }
 
-    /// Whether ordinary bundles can be certified, but too few validators support signing policies.
+    /// Whether ordinary bundles can be certified, but too few validators support `format`.
     #[must_use]
-    pub fn is_missing_policy_support(&self, set: &ValidatorSet) -> bool {
-        self.inner.roster().is_missing_policy_support(set)
+    pub fn lacks_support_for(&self, format: BundleFormat, set: &ValidatorSet) -> bool {
+        self.inner.roster().lacks_support_for(format, set)
     }
 
     /// Sets the keys and addresses of the standby validators, which are other nodes that validate bundles only while
@@ -470,7 +471,7 @@ impl PoolInner {
                 roster.record_refusal(&self.options, instance, now, *retry_after, random);
             }
             Err(CallFault::Failed(reason)) => roster.record_failure(&self.options, instance, now, reason, random),
-            Err(CallFault::PoliciesUnsupported) => roster.mark_policies_unsupported(instance, now),
+            Err(CallFault::FormatUnsupported(format)) => roster.mark_outdated(instance, *format, now),
             Err(CallFault::WrongValidatorResponded(other)) => {
                 roster.record_failure(&self.options, instance, now, &wrong_validator_message(other), random);
             }
@@ -519,9 +520,9 @@ async fn run_maintenance(pool: Weak<PoolInner>) {
         for instance in instances {
             drop(tasks::spawn(measure_round_trip(Arc::clone(&inner), instance)));
         }
-        let outdated_instances = inner.roster().take_due_policy_support_probes(Instant::now());
-        for instance in outdated_instances {
-            drop(tasks::spawn(probe_policy_support(Arc::clone(&inner), instance)));
+        let outdated_instances = inner.roster().take_due_upgrade_probes(Instant::now());
+        for (instance, format) in outdated_instances {
+            drop(tasks::spawn(probe_for_upgrade(Arc::clone(&inner), instance, format)));
         }
     }
 }
@@ -530,7 +531,7 @@ async fn run_maintenance(pool: Weak<PoolInner>) {
 /// instance, which gets no other bundles.
 async fn measure_round_trip(inner: Arc<PoolInner>, instance: ValidatorInstance) {
     let (epoch, started_at) = (inner.roster().epoch(), Instant::now());
-    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.bundle_limits, false));
+    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.bundle_limits, BundleFormat::Plain));
     match call::send(&inner, &instance.address, &request, Some(instance.validator)).await {
         Ok(_) => inner.roster().record_round_trip(&instance, started_at.elapsed()),
         Err(CallFault::Busy(_)) => {}
@@ -538,13 +539,12 @@ async fn measure_round_trip(inner: Arc<PoolInner>, instance: ValidatorInstance) 
     }
 }
 
-/// Checks whether an outdated validator instance now supports signing policies, by sending an empty bundle in a request
-/// format that only upgraded validators accept.
-async fn probe_policy_support(inner: Arc<PoolInner>, instance: ValidatorInstance) {
+/// Checks whether an outdated validator instance now supports `format`, by sending it an empty bundle.
+async fn probe_for_upgrade(inner: Arc<PoolInner>, instance: ValidatorInstance, format: BundleFormat) {
     let epoch = inner.roster().epoch();
-    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.bundle_limits, true));
+    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.bundle_limits, format));
     if call::send(&inner, &instance.address, &request, Some(instance.validator)).await.is_ok() {
-        inner.roster().mark_policies_supported(&instance);
+        inner.roster().mark_upgraded(&instance);
         inner.roster_changed.notify_waiters();
     }
 }
@@ -552,7 +552,7 @@ async fn probe_policy_support(inner: Arc<PoolInner>, instance: ValidatorInstance
 /// Probes a validator with an empty bundle, and records the result.
 async fn run_probe(inner: Arc<PoolInner>, probe: ProbeTarget) {
     let epoch = inner.roster().epoch();
-    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.bundle_limits, false));
+    let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.bundle_limits, BundleFormat::Plain));
     let result = call::send(&inner, &probe.address, &request, probe.validator).await;
     let (now, random) = (Instant::now(), inner.random_u64());
     let mut roster = inner.roster();

@@ -21,8 +21,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::check::{BundleVerdicts, INLINE_BUNDLE_BYTES_MAX, validate_bundle};
 use crate::message::{
-    REFUSED_MALFORMED, REFUSED_OTHER_LEDGER, REFUSED_OVERLOADED, REFUSED_UNSUPPORTED_METHOD, ValidateReply,
-    ValidateRequest,
+    BundleFormat, REFUSED_MALFORMED, REFUSED_OTHER_LEDGER, REFUSED_OVERLOADED, REFUSED_UNSUPPORTED_METHOD,
+    ValidateReply, ValidateRequest,
 };
 
 /// Limits of a validator.
@@ -160,7 +160,7 @@ impl ValidatorService {
         let request = ValidateRequest::decode(&body).map_err(|fault| inner.refuse_malformed(&fault.to_string()))?;
         // Never validate a bundle inline if it uses signing policies, because a few kilobytes can then hold dozens of
         // slow P-256 signatures.
-        let is_small = !request.uses_policies
+        let is_small = request.format == BundleFormat::Plain
             && body.len().max(bundle::unpacked_bytes(&request.bundle)) <= INLINE_BUNDLE_BYTES_MAX;
         // Move the permit into the job, because the job runs to completion even if the caller stops waiting.
         let check = move || {

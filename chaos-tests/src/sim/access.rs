@@ -214,6 +214,8 @@ impl LedgerApi for SimNodeApi {
     unary!(ledger_service: get_asset, GetAssetRequest, GetAssetResponse);
     unary!(ledger_service: get_asset_status, GetAssetRequest, AssetStatus);
     unary!(ledger_service: get_balances, GetBalancesRequest, Balances);
+    unary!(ledger_service: list_holders, ListHoldersRequest, ListHoldersResponse);
+    unary!(ledger_service: get_holder, GetHolderRequest, GetHolderResponse);
     unary!(ledger_service: find_position, FindPositionRequest, LogPosition);
     unary!(ledger_service: get_references, GetReferencesRequest, ReferenceStatuses);
     unary!(ledger_service: get_signed_description, GetAssetRequest, GetSignedDescriptionResponse);

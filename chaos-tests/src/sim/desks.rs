@@ -24,5 +24,6 @@ mod nemesis;
 mod run;
 pub(super) mod day;
 pub(super) mod bookkeeping;
+pub(super) mod controls;
 
 pub(super) use run::run;

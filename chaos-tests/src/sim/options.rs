@@ -24,6 +24,8 @@ pub struct SimulationOptions {
     /// Whether to run the bookkeeping workload, in which an application derives balances from events while the SDK, the
     /// wallet and a desk submit transactions.
     pub runs_bookkeeping: bool,
+    /// Whether to run the workload of issuer controls, in which a controller restricts holders while they pay.
+    pub runs_controls: bool,
     /// Whether to run the archive workload, in which the ledger archives and prunes its history while provers lose
     /// their keys and disks. Takes precedence over all other workloads.
     pub runs_archive: bool,
@@ -66,6 +68,7 @@ impl SimulationOptions {
             runs_desks: false,
             runs_settlement_day: false,
             runs_bookkeeping: false,
+            runs_controls: false,
             runs_archive: false,
             injects_impairments: false,
             runs_swaps: false,
@@ -87,6 +90,8 @@ impl SimulationOptions {
         let mut command = format!("seriatim chaos sim --seed {} --steps {}", self.seed, self.steps);
         if self.runs_bookkeeping {
             command.push_str(" --books");
+        } else if self.runs_controls {
+            command.push_str(" --controls");
         } else if self.runs_settlement_day {
             command.push_str(" --day");
         } else if self.runs_desks {

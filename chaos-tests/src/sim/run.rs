@@ -225,6 +225,7 @@ pub fn simulate_with_history(options: &SimulationOptions) -> (SeedReport, Vec<Op
         _ if options.runs_bookkeeping => {
             runtime.block_on(Box::pin(desks::bookkeeping::run(options.clone(), &artifacts)))
         }
+        _ if options.runs_controls => runtime.block_on(Box::pin(desks::controls::run(options.clone(), &artifacts))),
         _ if options.runs_settlement_day => runtime.block_on(Box::pin(desks::day::run(options.clone(), &artifacts))),
         true => runtime.block_on(Box::pin(desks::run(options.clone(), &artifacts))),
         false => runtime.block_on(run(options.clone(), &artifacts)),

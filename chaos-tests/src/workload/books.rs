@@ -25,13 +25,14 @@ use crate::rng::SeededRng;
 use mirror::BalanceMirror;
 use writers::{WriteKind, Writers};
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-const THINK_TIME: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(600);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const THINK_TIME: std::ops::RangeInclusive<Duration> =
+    Duration::from_millis(20)..=Duration::from_millis(600);
 /// The time limit, after the last fault, for every kind of write to succeed and for the balances to reconcile.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
 const WRITER_COUNT: usize = 3;
 
-type ConfigureClient = Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>;
+pub(crate) type ConfigureClient = Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>;
 
 /// A handle to the running bookkeeping workload. Dropping the handle stops the workload.
 pub(crate) struct BookkeepingWorkload {
@@ -61,7 +62,7 @@ struct Session {
 }
 
 /// Aborts the tasks of a connection when it is dropped.
-struct TaskGuard(TaskGroup);
+pub(super) struct TaskGuard(pub(super) TaskGroup);
 
 impl BookkeepingWorkload {
     /// Starts the workload. `configure` must add the nodes to a client builder.

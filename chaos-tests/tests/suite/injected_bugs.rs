@@ -277,6 +277,8 @@ const fn expected_detection(bug: InjectedBug) -> Option<ExpectedDetection> {
         | InjectedBug::BalanceCursorReadFirst
         | InjectedBug::CaptureOmitsOnwardLeg
         | InjectedBug::ExpiredHoldLeftLocked => None,
+        // The workload of issuer controls detects these bugs. See `CONTROLS_BUGS`.
+        InjectedBug::FreezeIgnored | InjectedBug::ForceWithoutController | InjectedBug::RestoreUndoesFreeze => None,
         // The simulated attacker exposes these bugs. See `GOVERNANCE_BUGS`.
         InjectedBug::UnsignedChangeApplied
         | InjectedBug::OneGovernorSuffices
@@ -376,6 +378,20 @@ const BOOKKEEPING_BUGS: [(InjectedBug, &[Property], &str); 4] = [
 
 fn bookkeeping_search(bug: (InjectedBug, &'static [Property], &'static str)) -> BugSearch {
     BugSearch { layer: "books", simulate: with_injected_bug(bug.0, crate::sdk::bookkeeping_options), ..sdk_search(bug) }
+}
+
+/// Bugs that the workload of issuer controls must detect, each with the expected properties and message.
+const CONTROLS_BUGS: [(InjectedBug, &[Property], &str); 3] = [
+    (InjectedBug::FreezeIgnored, &[Outcomes], "MissingSigner"),
+    (InjectedBug::ForceWithoutController, &[Authority], "without the controller"),
+    (InjectedBug::RestoreUndoesFreeze, &[AsInstructed], "despite an acknowledged freeze"),
+];
+
+fn controls_search(bug: (InjectedBug, &'static [Property], &'static str)) -> BugSearch {
+    let fault_kinds = Vec::from_iter((bug.0 == InjectedBug::RestoreUndoesFreeze).then_some(SimFault::Restore));
+    let options =
+        move |seed| SimulationOptions { fault_kinds: fault_kinds.clone(), ..crate::sdk::controls_options(seed) };
+    BugSearch { layer: "controls", simulate: with_injected_bug(bug.0, options), ..sdk_search(bug) }
 }
 
 /// Bugs that applications on the settlement API must detect, each with the expected properties and message.
@@ -580,6 +596,7 @@ fn every_bug_injected_into_production_code_is_found_by_its_intended_check() {
         .chain(SWAP_BUGS.map(swap_search))
         .chain(SDK_BUGS.map(sdk_search))
         .chain(BOOKKEEPING_BUGS.map(bookkeeping_search))
+        .chain(CONTROLS_BUGS.map(controls_search))
         .chain(PRIVACY_BUGS.map(privacy_search))
         .chain(SETTLEMENT_DAY_BUGS.map(settlement_day_search));
     let searches: Vec<BugSearch> = searches.filter(is_selected).collect();

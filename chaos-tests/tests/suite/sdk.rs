@@ -68,3 +68,21 @@ fn books_reconcile_through_pruning_and_restores() {
         assert!(reports.iter().any(|report| report.tallies.contains_key(cause)), "in no seed {cause}");
     }
 }
+
+pub(crate) fn controls_options(seed: u64) -> SimulationOptions {
+    SimulationOptions { runs_controls: true, ..SimulationOptions::new(seed) }
+}
+
+#[test]
+#[ignore = "long"]
+fn issuer_controls_hold_through_pruning_and_restores() {
+    let run =
+        |is_private| simulate_many(seed_count().div_ceil(8), &SimulationOptions { is_private, ..controls_options(1) });
+    let reports = [false, true].map(run).concat();
+    for event in
+        ["a write is restricted", "a transfer is forced", "the issuer cannot force alone", "the ledger is restored"]
+    {
+        assert!(reports.iter().any(|report| report.tallies.contains_key(event)), "in no seed {event}");
+    }
+    assert_eq!(simulate(&controls_options(1)).trace_hash, simulate(&controls_options(1)).trace_hash);
+}

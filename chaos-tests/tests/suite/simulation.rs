@@ -166,6 +166,7 @@ fn regression_seeds_pass() {
             runs_desks: desks,
             runs_settlement_day: day,
             runs_bookkeeping: modes.contains("books"),
+            runs_controls: modes.contains("controls"),
             runs_archive: modes.contains("archive"),
             injects_impairments: modes.contains("impairments"),
             runs_swaps: swaps,

@@ -27,7 +27,7 @@ pub enum RepositoryFault {
     SecondWriter(String),
     /// There is no repository at the location.
     #[error(
-        "{0} is not a backup repository: it has no repository.json. `seriatim backups run` creates a repository in an \
+        "{0} is not a backup repository: it has no repository.json. `seriatim backup run` creates a repository in an \
          empty location"
     )]
     NoRepository(String),
@@ -59,7 +59,7 @@ pub enum RepositoryFault {
     )]
     LogGap(u64),
     /// The requested point in time cannot be restored.
-    #[error("{0}. `seriatim backups list` shows what can be restored")]
+    #[error("{0}. `seriatim backup list` shows what can be restored")]
     TargetNotRestorable(String),
     /// The previous repository cannot be read, or is not a predecessor of the current repository.
     #[error("{0}")]

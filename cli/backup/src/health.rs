@@ -1,4 +1,4 @@
-//! The health conditions of `seriatim backups run`.
+//! The health conditions of `seriatim backup run`.
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ impl BackupMetrics {
         let missing = self.missing_batch_count;
         let incomplete = || {
             format!(
-                "the log has no intact copy of {missing} batches, which `seriatim backups list` shows. See docs/runbooks/archive.md"
+                "the log has no intact copy of {missing} batches, which `seriatim backup list` shows. See \
+                 docs/runbooks/archive.md"
             )
         };
         report.add_warning_condition("archive_gap", (missing > 0).then(incomplete));

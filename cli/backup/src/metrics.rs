@@ -1,4 +1,4 @@
-//! The metrics of `seriatim backups run`.
+//! The metrics of `seriatim backup run`.
 
 use std::fmt;
 use std::time::Duration;

@@ -186,7 +186,7 @@ impl BackupSimulation {
     }
 }
 
-/// Simulates one process of `seriatim backups run`.
+/// Simulates one process of `seriatim backup run`.
 async fn run_writer(shared: SharedSimulation, runs_once: bool) {
     let process = storage::start_process(&shared, AccessRights::Writer);
     let started = Instant::now();

@@ -40,7 +40,7 @@ impl SnapshotPin {
                 %fault,
                 "continuing, but the snapshot is not pinned. Once it is older than --keep, it is deleted after half \
                  that period, or one day at most. If reading may take longer, grant write access to readers/ or stop \
-                 `seriatim backups run`"
+                 `seriatim backup run`"
             );
             if !matches!(fault, RepositoryFault::StoreUnavailable(_)) {
                 return Self(None);

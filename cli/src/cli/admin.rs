@@ -48,7 +48,7 @@ Examples:
   # moves leadership to node 2 and removes node 1
   seriatim admin transfer-leader 2 && seriatim admin remove 1
   # backs up the ledger from node b
-  seriatim admin backup /backups/monday --endpoint b:7400
+  seriatim backup create /backups/monday --endpoint b:7400
   seriatim admin add-validator 67dc93… && seriatim admin require-certificates 2
 
 On a ledger with governors (docs/runbooks/governors.md):
@@ -217,7 +217,7 @@ enum AdminCommand {
     },
     /// Allow or deny pruning of batches that the archive has not stored
     ///
-    /// The archive is the repository of `seriatim backups run --keep-log`. By default, pruning does not wait for it,
+    /// The archive is the repository of `seriatim backup run --keep-log`. By default, pruning does not wait for it,
     /// but `seriatim init` sets `deny`. Disk usage then grows during a backup outage. With `allow`, such an outage can
     /// LOSE BATCHES PERMANENTLY. See docs/runbooks/archive.md.
     PruneUnarchived {
@@ -552,7 +552,8 @@ pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
             if as_json {
                 println!("{}", json::problem(&problem));
             }
-            anyhow::bail!("{}", client::visible_text(&problem.message));
+            // The request's field is the command's argument.
+            anyhow::bail!("{}", client::visible_text(&problem.message.replacen("keep_ms: ", "the period ", 1)));
         }
         Err(AdminFailure::Backup(fault)) => return Err(backups::backup_error(fault, as_json)),
     };
@@ -591,7 +592,8 @@ impl From<Problem> for AdminFailure {
         // `MembershipUnsafe`, whose advice about membership changes would be misleading.
         let has_own_remedy =
             ["--prepare", "needs TLS", "waits for provers"].iter().any(|remedy| problem.message.contains(remedy));
-        if problem.kind == ProblemKind::MembershipUnsafe && has_own_remedy {
+        let is_about_period = problem.violations.iter().any(|violation| violation.field == "keep_ms");
+        if is_about_period || (problem.kind == ProblemKind::MembershipUnsafe && has_own_remedy) {
             Self::ProblemWithRemedy(problem)
         } else {
             Self::Problem(problem)
@@ -770,7 +772,7 @@ async fn with_retries(
             Err(problem) if is_transient(&problem) && Instant::now() < deadline => problem,
             result => return result,
         };
-        let reason = problem.to_string();
+        let reason = client::visible_text(problem.message.trim_start_matches("refused: ")).to_string();
         if reason != last_reason {
             eprintln!("waiting: {reason}");
             last_reason = reason;

@@ -65,9 +65,9 @@ pub(super) struct RepositoryArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  seriatim backups run /backups/venue --endpoint b:7400,c:7400
-  seriatim backups run s3://backups/venue --key-file backup.key --keep 30days --keep-log forever
-  seriatim backups run /backups/venue --once
+  seriatim backup run /backups/venue --endpoint b:7400,c:7400
+  seriatim backup run s3://backups/venue --key-file backup.key --keep 30days --keep-log forever
+  seriatim backup run /backups/venue --once
 
 Object storage is configured by environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY,
 AWS_REGION, AWS_ENDPOINT_URL, AWS_ALLOW_HTTP; AZURE_STORAGE_ACCOUNT_NAME, AZURE_STORAGE_ACCOUNT_KEY;

@@ -85,6 +85,9 @@ pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
         // Cancelling the demo stops and removes its cluster.
         () = &mut stop_signal => return Ok(super::signals::report_interrupted()),
     };
+    if !arguments.json && report.has_passed() {
+        println!("\nThe demo passed: no acknowledged transaction was lost, and nothing was spent twice.");
+    }
     output::emit_report(&report, arguments.report.as_deref(), arguments.json)?;
     if arguments.keep {
         super::dev::print_addresses(&cluster);
@@ -99,10 +102,10 @@ pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
 }
 
 async fn run_demo(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster, TrustFile, Report)> {
-    eprintln!(
-        "Starting a cluster (nodes: {}, validators: {}, provers: {})",
-        arguments.nodes, arguments.validators, arguments.provers
-    );
+    let [nodes, validators, provers] =
+        [(arguments.nodes, "node"), (arguments.validators, "validator"), (arguments.provers, "prover")]
+            .map(|(count, role)| super::text::format_count(count, role));
+    eprintln!("Starting a cluster with {nodes}, {validators} and {provers}");
     let options = LocalClusterOptions {
         node_count: usize::from(arguments.nodes),
         validator_count: usize::from(arguments.validators),
@@ -173,13 +176,13 @@ fn print_next_steps() {
     super::bench::warn_if_debug_build();
     println!("\nTry next:");
     for (command, description) in [
-        ("dev", "run a local cluster for the quickstart"),
+        ("dev --example", "run a local cluster for the quickstart"),
         ("demo day", "simulate a settlement day with matching and netting, and serve the web UI"),
         ("demo --keep", "repeat this demo and leave the cluster running"),
         ("bench load", "measure settlement throughput on this machine"),
         ("--help", "list all commands"),
     ] {
-        println!("  {binary} {command:<12} {description}");
+        println!("  {binary} {command:<14} {description}");
     }
 }
 

@@ -156,19 +156,17 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         addresses["auditor_tls_flags"] = auditor.into();
         println!("{addresses}");
     } else {
-        print_addresses(&cluster);
-        if is_temporary {
-            println!(
-                "the data is temporary and is deleted when this command exits. To keep it, pass --data-dir DIRECTORY"
-            );
+        match is_temporary {
+            true => {
+                println!("The cluster is running. Ctrl-C stops it and deletes its data, unless you pass --data-dir.")
+            }
+            false => println!("The cluster is running. Ctrl-C stops it."),
         }
         if arguments.example {
-            println!("alice has USD and bob has BOND. Their keys are saved in {}", example::KEY_DIRECTORY);
+            println!("Alice has USD and Bob has BOND. Their keys are in {}.", example::KEY_DIRECTORY);
         }
-        let kill_commands: Vec<_> =
-            cluster.node_process_ids().map(|(node, id)| format!("`kill -9 {id}` for node {node}")).collect();
-        println!("to see a failover, run `seriatim status --watch` and kill the leader: {}", kill_commands.join(", "));
-        println!("each node serves its API documentation at /docs/");
+        println!();
+        print_addresses(&cluster);
         print_endpoint_advice(&cluster);
         print_verification_hint(&cluster, &trust, auditor);
         if let Some(desk) = &desk {
@@ -287,8 +285,9 @@ async fn verify_proofs(cluster: &LocalCluster) -> anyhow::Result<()> {
     .await;
     if let Some(proofs) = &report.proofs {
         eprintln!(
-            "{} batches with {} transactions are attested; verified from their evidence, without a solver",
-            proofs.attested_batches, proofs.attested_transactions
+            "Verified the attestations of {} with {}",
+            super::text::format_count(proofs.attested_batches, "batch"),
+            super::text::format_count(proofs.attested_transactions, "transaction")
         );
     }
     anyhow::ensure!(report.problems.is_empty(), "some proofs are missing or wrong: {}", report.problems.join("; "));
@@ -370,7 +369,8 @@ pub(crate) fn print_addresses(cluster: &LocalCluster) {
     let tls = cluster.operator_and_client_tls_flags();
     let scheme = if tls.is_some() { "https" } else { "http" };
     for ((grpc, http), node) in cluster.endpoints().iter().zip(cluster.http_endpoints()).zip(1..) {
-        println!("node {node}       gRPC {grpc}   HTTP {scheme}://{http}");
+        let process = cluster.node_process_ids().find(|(id, _)| *id == node).map(|(_, id)| format!("   process {id}"));
+        println!("node {node}       gRPC {grpc}   HTTP {scheme}://{http}{}", process.unwrap_or_default());
     }
     for (address, validator) in cluster.validator_endpoints().iter().zip(1..) {
         println!("validator {validator}  gRPC {address}");
@@ -381,7 +381,11 @@ pub(crate) fn print_addresses(cluster: &LocalCluster) {
     for (file, governor) in governor_key_files(cluster).iter().zip(1..) {
         println!("governor {governor}   key file {}", file.display());
     }
-    println!("data and logs in {}", cluster.directory().display());
+    println!("\ndata and logs in {}", cluster.directory().display());
+    println!(
+        "API documentation at {scheme}://{}/docs/",
+        cluster.http_endpoints().first().map_or("", String::as_str)
+    );
     let operator_flags = tls.as_ref().map(|(operator, _)| format!(" {operator}")).unwrap_or_default();
     println!("try: seriatim admin status --endpoint {}{operator_flags}", cluster.endpoints().join(" --endpoint "));
     if let Some((_, trust_only)) = tls {

@@ -205,15 +205,15 @@ impl Checklist {
             }
         }
         let has_accepted = self.0.iter().any(|(_, verdict, _)| *verdict == Verdict::RiskAccepted);
-        lines.push(match self.failed_checks().as_slice() {
-            [] if has_accepted => "\nThe cluster is ready for production, with the accepted findings.".to_owned(),
-            [] => "\nThe cluster is ready for production.".to_owned(),
-            names => format!(
-                "\nThe cluster is NOT ready for production. Fix the findings of: {}.\n\
-                 To take a risk deliberately, add `--accept CHECK` to `seriatim doctor`.",
-                names.join(", ")
-            ),
-        });
+        let verdict = match self.failed_checks().as_slice() {
+            [] if has_accepted => "The cluster is ready for production, with the accepted findings.".to_owned(),
+            [] => "The cluster is ready for production.".to_owned(),
+            names => {
+                lines.push("\nTo take a risk deliberately, add `--accept CHECK` to `seriatim doctor`.".to_owned());
+                format!("The cluster is NOT ready for production. Fix the findings of: {}.", names.join(", "))
+            }
+        };
+        lines.insert(0, verdict + "\n");
         lines.join("\n")
     }
 }

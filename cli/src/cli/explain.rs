@@ -66,7 +66,7 @@ pub(crate) fn run(arguments: &ExplainArguments) -> anyhow::Result<ExitCode> {
         Some(query) => {
             let matches =
                 |entry: &CatalogueEntry| entry.code.to_string() == *query || entry.name.eq_ignore_ascii_case(query);
-            let Some(entry) = catalogue().find(matches) else {
+            let Some(entry) = catalogue().chain(proto::problem::restriction_entry()).find(matches) else {
                 bail!("there is no error {query}: `seriatim explain --all` lists all numbers and names");
             };
             vec![entry]
@@ -86,20 +86,44 @@ pub(crate) fn run(arguments: &ExplainArguments) -> anyhow::Result<ExitCode> {
 
 /// Returns the catalogue entry for a command's error, if the error has a numeric code.
 pub(crate) fn catalogue_entry_for(fault: &anyhow::Error) -> Option<CatalogueEntry> {
+    if let Some(rejection) = fault.chain().find_map(|cause| cause.downcast_ref::<Rejection>()) {
+        return proto::problem::explain_rejection(rejection);
+    }
     let code = fault.chain().find_map(|cause| {
         let problem = cause.downcast_ref::<Problem>().map(|problem| problem.kind.code());
         let problem = problem.or_else(|| cause.downcast_ref::<AccountFault>().map(AccountFault::code));
         let problem = problem.or_else(|| cause.downcast_ref::<Shortage>().map(Shortage::code));
         let problem = problem.or_else(|| cause.downcast_ref::<client::SwapFault>().map(client::SwapFault::code));
-        let problem = problem.or_else(|| cause.downcast_ref::<EngineError>().map(EngineError::code));
-        problem.or_else(|| cause.downcast_ref::<Rejection>().map(Rejection::code))
+        problem.or_else(|| cause.downcast_ref::<EngineError>().map(EngineError::code))
     });
     code.and_then(find_catalogue_entry)
 }
 
+/// The context of an error that states its cause and remedy in the command's own terms. It replaces the error's text in
+/// a terminal, and JSON omits it.
+#[derive(Debug)]
+pub(crate) struct Summary(pub(crate) String);
+
+impl std::fmt::Display for Summary {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+/// Formats the error with which a command exits.
+pub(crate) fn format_failure(error: &anyhow::Error) -> String {
+    match (error.downcast_ref::<Summary>(), catalogue_entry_for(error)) {
+        (Some(summary), Some(entry)) => format!("{summary} ({} {})", entry.code, entry.name),
+        (Some(summary), None) => summary.to_string(),
+        (None, Some(entry)) => format!("{}\n  What to do: {}", format_with_causes(error), entry.advice),
+        (None, None) => format_with_causes(error),
+    }
+}
+
 /// Formats an error followed by its causes, omitting causes that the message already contains.
 pub(crate) fn format_with_causes(error: &anyhow::Error) -> String {
-    let messages = error.chain().map(ToString::to_string);
+    let summary = error.downcast_ref::<Summary>().map(ToString::to_string);
+    let messages = error.chain().map(ToString::to_string).filter(|message| Some(message) != summary.as_ref());
     messages
         .reduce(|text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
         .map(|text| shorten_message(text, ERROR_LIST_BYTES_MAX))
@@ -108,14 +132,15 @@ pub(crate) fn format_with_causes(error: &anyhow::Error) -> String {
 
 fn format_catalogue_entry(entry: &CatalogueEntry) -> String {
     format!(
-        "{} {}\n  {}\n  What to do: {}\n  {}\n  gRPC {:?}, HTTP {}",
+        "{} {}\n  {}\n  What to do: {}\n  {}\n  gRPC {:?}, HTTP {}{}",
         entry.code,
         entry.name,
         entry.meaning,
         entry.advice,
         describe_consequence(entry),
         entry.grpc_code,
-        entry.http_status
+        entry.http_status,
+        proto::problem::second_meaning(entry).map(|text| format!("\n  {text}")).unwrap_or_default()
     )
 }
 
@@ -157,7 +182,8 @@ pub(crate) fn markdown(entries: &[CatalogueEntry]) -> String {
          Use this page to look up what an error means, whether a retry is safe, and how to fix it.\n\
          `seriatim explain CODE` prints the same information for one error.\n\
          Every error has a number, which is never reused.\n\
-         In errors 200 to 299, \"the order\" means the log, and a \"place in the order\" is a log position.\n\n\
+         Error 116 also reports a freeze, a pause or an allow list, under the name `Restricted`: see\n\
+         [Issuer controls](../applications/issuers.md).\n\n\
          * **Below 300:** the transaction broke a ledger rule. Every replica reports the same error.\n\
          * **300 to 399:** a node refused the request, or a node or the network failed.\n  \
          The transaction itself may be valid.\n\
@@ -173,20 +199,29 @@ pub(crate) fn markdown(entries: &[CatalogueEntry]) -> String {
     ];
     for (family, title) in families {
         page += &format!("\n## {title}\n");
-        let mut tables: Vec<(&str, String)> = Vec::new();
+        // All rejections with the same consequence have the same status, so it is stated once.
+        let is_rejection = matches!(family, ErrorFamily::StatelessRejection | ErrorFamily::StatefulRejection);
+        let mut tables: Vec<(String, String)> = Vec::new();
         for entry in entries.iter().filter(|entry| entry.family == family) {
             let CatalogueEntry { code, name, meaning, advice, http_status: http, grpc_code: grpc, .. } = entry;
-            let row = format!("| {code} `{name}` | {meaning} | {advice} | {http} `{grpc:?}` |\n");
-            match tables.iter_mut().find(|(shared, _)| *shared == describe_consequence(entry)) {
-                Some((_, rows)) => *rows += &row,
-                None => tables.push((describe_consequence(entry), row)),
+            let (mut heading, mut row) = (
+                format!("**{}**", describe_consequence(entry)),
+                format!("| {code} `{name}` | {meaning} | {advice} |"),
+            );
+            if is_rejection {
+                heading += &format!(
+                    " The status is HTTP {http}, gRPC `{grpc:?}`.\n\n| Error | Meaning | What to do |\n|---|---|---|"
+                );
+            } else {
+                heading += "\n\n| Error | Meaning | What to do | HTTP, gRPC |\n|---|---|---|---|";
+                row += &format!(" {http} `{grpc:?}` |");
+            }
+            match tables.iter_mut().find(|(shared, _)| *shared == heading) {
+                Some((_, rows)) => *rows += &(row + "\n"),
+                None => tables.push((heading, row + "\n")),
             }
         }
-        for (consequence, rows) in tables {
-            page += &format!(
-                "\n**{consequence}**\n\n| Error | Meaning | What to do | HTTP, gRPC |\n|---|---|---|---|\n{rows}"
-            );
-        }
+        page.extend(tables.iter().map(|(heading, rows)| format!("\n{heading}\n{rows}")));
     }
     page
 }

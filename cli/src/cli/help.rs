@@ -5,18 +5,24 @@ use std::fmt::Write as _;
 
 use clap::Command;
 
+use super::shortcuts;
+
 /// The groups in a command's help. Each entry is a heading and a space-separated list of subcommand names.
 type CommandGroups = &'static [(&'static str, &'static str)];
+
+/// The heading of the commands for which `seriatim backup` is the documented name. They stay listed, because scripts
+/// discover commands from the help.
+const OTHER_SPELLINGS_HEADING: &str = "OTHER SPELLINGS";
 
 const ROOT_GROUPS: CommandGroups = &[
     ("SET UP A CLUSTER", "init doctor key cert"),
     ("TRY IT LOCALLY", "demo dev"),
     ("RUN A SERVER", "node validator prover desk"),
     ("USE A LEDGER", "wallet changes"),
-    ("OPERATE A CLUSTER", "status health admin support-bundle"),
-    ("BACK UP AND RESTORE", "backup backups restore"),
+    ("OPERATE A CLUSTER", "status health backup admin support-bundle"),
     ("AUDIT", "verify trust proof"),
     ("TEST AND MEASURE", "bench chaos replay"),
+    (OTHER_SPELLINGS_HEADING, "backups restore"),
     ("GET HELP", "explain completions"),
 ];
 
@@ -32,13 +38,14 @@ const ADMIN_GROUPS: CommandGroups = &[
         "keep-history keep-references prune-unattested prune-unarchived make-private raise-protocol",
     ),
     ("GOVERNORS", "appoint-governors replace-governor show-change sign submit void-changes"),
-    ("STORAGE AND RECOVERY", "backup snapshot scrub approve-restore reapply resume"),
+    ("STORAGE AND RECOVERY", "snapshot scrub approve-restore reapply resume"),
+    (OTHER_SPELLINGS_HEADING, "backup"),
     ("GET HELP", ""),
 ];
 
 const WALLET_GROUPS: CommandGroups = &[
     ("KEYS AND NAMES", "keygen party name rotate policy request pass"),
-    ("ASSETS AND PAYMENTS", "balance describe issue redeem transfer settle"),
+    ("ASSETS AND PAYMENTS", "balance describe issue redeem transfer settle issuer"),
     ("SWAP BY PROPOSAL", "propose proposals accept reject withdraw expire"),
     ("SWAP IN ONE TRANSACTION", "offer countersign submit outcome"),
     ("HISTORY AND EVIDENCE", "history find terms transaction proof receipt"),
@@ -76,7 +83,11 @@ fn with_grouped_help(command: Command, groups: CommandGroups) -> Command {
         }
         let mut list = Command::new("group").help_template("{subcommands}").disable_help_subcommand(!is_last);
         for (order, subcommand) in names.into_iter().filter_map(|name| command.find_subcommand(name)).enumerate() {
-            list = list.subcommand(subcommand.clone().display_order(order));
+            let mut entry = subcommand.clone().display_order(order);
+            if *heading == OTHER_SPELLINGS_HEADING {
+                entry = entry.about(format!("Same as {}", shortcuts::backup_shortcuts_for(subcommand.get_name())));
+            }
+            list = list.subcommand(entry);
         }
         if !list.has_subcommands() {
             // Add a hidden placeholder subcommand, because clap lists `help` only for a command that has subcommands.

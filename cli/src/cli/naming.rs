@@ -9,6 +9,9 @@ use ledger::books::hold::without_hold_marker_leg;
 use ledger::{AssetDescription, AssetType, Party};
 use proto::Problem;
 
+/// The label of a transfer that an issuer made from a holder's funds.
+pub(super) const FORCED_LABEL: &str = "forced by the issuer";
+
 /// Formats parties and amounts. Falls back to public keys and minor units where no name or asset description is known.
 #[derive(Debug, Default)]
 pub(crate) struct NameFormatter {
@@ -35,6 +38,10 @@ impl NameFormatter {
     ) -> Result<Self, Problem> {
         let descriptions = holdings::descriptions(client, assets.into_iter().collect()).await?;
         Ok(Self { address_book: book.clone(), descriptions, shows_unnamed_parties_as_addresses: false })
+    }
+
+    pub(super) const fn address_book(&self) -> &AddressBook {
+        &self.address_book
     }
 
     pub(super) fn description(&self, asset: &AssetType) -> Option<&AssetDescription> {
@@ -68,7 +75,8 @@ impl NameFormatter {
             .iter()
             .map(|(party, reference)| format!("\n    {}", self.format_reference(party, reference)));
         let terms = event.terms.map(|terms| format!(" terms {terms}")).unwrap_or_default();
-        format!("{}{terms}{}", event.kind.name(), legs.chain(references).collect::<String>())
+        let kind = if event.is_forced() { FORCED_LABEL } else { event.kind.name() };
+        format!("{kind}{terms}{}", legs.chain(references).collect::<String>())
     }
 
     /// Formats the event of an issuer's payment to itself that gives a redemption its reference.

@@ -188,15 +188,18 @@ fn print_proofs(proofs: &ProofMetrics) {
         "attested and verified",
         format!("{} batches with {} transactions", proofs.attested_batches, proofs.attested_transactions),
     );
-    print_row("refuted, inconclusive", format!("{}, {}", proofs.refuted, proofs.inconclusive));
+    print_row("failed proofs", format!("{} refuted, {} inconclusive", proofs.refuted, proofs.inconclusive));
     print_row("attestation lag", format_latency(&proofs.attestation_lag_ms));
     let batches = &proofs.attestation_lag_batches;
     print_row(
         "  in batches",
         format!("p50 {:.0}   p95 {:.0}   p99 {:.0}   max {:.0}", batches.p50, batches.p95, batches.p99, batches.max),
     );
-    print_row("patterns known, new", format!("{}, {}", proofs.pattern_hits, proofs.pattern_misses));
-    print_row("proved per prover second", format!("{:.0} transactions", proofs.proved_transactions_per_second));
+    print_row("pattern cache", format!("{} hits, {} misses", proofs.pattern_hits, proofs.pattern_misses));
+    print_row(
+        "prover speed",
+        format!("{:.0} transactions per second of work", proofs.proved_transactions_per_second),
+    );
 }
 
 fn print_resources(resources: &ResourceUsage) {

@@ -25,6 +25,7 @@ use seams::saturating;
 use serde_json::{Value, json};
 
 use super::backups::describe_offline_head;
+use super::text::{format_count, format_micros};
 use super::{drawing, output, progress};
 use source::EvidenceArguments;
 
@@ -280,105 +281,117 @@ fn query_duration_micros(result: &TimedQuery) -> u64 {
     saturating::micros(result.duration)
 }
 
-/// Formats the median and the maximum duration of the Z3 queries.
+/// Formats the median and the maximum duration of the Z3 queries, including their encoding.
 fn solver_time_summary(solver_results: &[TimedQuery]) -> Option<String> {
     let mut sorted: Vec<&TimedQuery> = solver_results.iter().collect();
     sorted.sort_by_key(|result| result.duration);
     let (middle, slowest) = (sorted.get(sorted.len() / 2)?, sorted.last()?);
-    Some(format!(
-        "{} by Z3, median {} us; the slowest took {} us, for pattern {} of {} transactions (times include encoding)",
-        solver_results.len(),
-        query_duration_micros(middle),
-        query_duration_micros(slowest),
-        slowest.pattern_digest,
-        slowest.transaction_count
-    ))
+    let [median, longest] = [middle, slowest].map(|result| format_micros(query_duration_micros(result)));
+    Some(format!("median {median}, slowest {longest} (pattern {})", slowest.pattern_digest))
+}
+
+fn print_row(name: &str, value: impl std::fmt::Display) {
+    println!("  {name:<16} {value}");
 }
 
 fn print(proved_batch: &ProvedBatch) {
-    let ProvedBatch {
-        record, graph, verdict, statistics, pattern_count: patterns, solver_results, attestations, ..
-    } = proved_batch;
-    let line = |name: &str, value: String| println!("  {name:<22} {value}");
+    let ProvedBatch { record, graph, verdict, attestations, .. } = proved_batch;
     println!("batch {}  {}", record.head.batch, verdict_name(verdict));
-    let rejected_transactions: Vec<_> = graph.nodes.iter().filter(|node| node.rejection_name.is_some()).collect();
-    line("transactions", format!("{}, {} of them rejected", graph.nodes.len(), rejected_transactions.len()));
-    if let Some(change) = &record.change {
-        line("configuration", describe_configuration_change(change));
+    let rejected: Vec<_> = graph.nodes.iter().filter(|node| node.rejection_name.is_some()).collect();
+    print_row(
+        "transactions",
+        format!("{} committed, {} rejected", graph.nodes.len() - rejected.len(), rejected.len()),
+    );
+    for node in rejected.iter().take(PRINTED_TRANSACTIONS_MAX) {
+        let winner = node.conflict_winner.map_or_else(String::new, |winner| format!(", lost to {winner}"));
+        let reason = node.rejection_name.unwrap_or("");
+        print_row("rejected", format!("{} {} ({reason}{winner})", node.sequence, node.transaction));
     }
-    line(
+    if let Some(change) = &record.change {
+        print_row("configuration", describe_configuration_change(change));
+    }
+    for (number, statement) in proved_statements(proved_batch).into_iter().enumerate() {
+        print_row(if number == 0 { "Z3 proved" } else { "" }, statement);
+    }
+    match verdict.is_proved() {
+        true => print_row(
+            "replay checked",
+            "every rule, including signatures, the state before the batch and the Merkle root",
+        ),
+        false => print_row("why", verdict),
+    }
+    for Numbered { number, attestation } in attestations {
+        let (findings, prover) = (&attestation.findings, attestation.prover);
+        let batches = match (findings.statement.first_batch, findings.statement.last_batch) {
+            (first, last) if first == last => format!("batch {first}"),
+            (first, last) => format!("batches {first} to {last}"),
+        };
+        let signatures = if attestation.covers_signatures() { "covered" } else { "not covered" };
+        print_row("attested", format!("{} by prover {prover}", verdict_name(&findings.verdict)));
+        print_row(
+            "",
+            format!("attestation {number}, for {batches} ({}; signatures {signatures})", findings.versions.solver),
+        );
+    }
+    if attestations.is_empty() {
+        print_row("attested", "not yet");
+    }
+    println!();
+    print_dependencies(graph);
+    print_solver_work(proved_batch);
+}
+
+fn print_dependencies(graph: &Graph) {
+    let [read_after_write, write_after_write, write_after_read] =
+        [ConflictKind::ReadAfterWrite, ConflictKind::WriteAfterWrite, ConflictKind::WriteAfterRead]
+            .map(|kind| graph.conflict_count(kind));
+    if read_after_write + write_after_write + write_after_read == 0 {
+        return print_row("conflicts", "none, so the transactions can run in parallel");
+    }
+    print_row(
         "conflicts",
         format!(
-            "{} read after write, {} write after write, {} write after read",
-            graph.conflict_count(ConflictKind::ReadAfterWrite),
-            graph.conflict_count(ConflictKind::WriteAfterWrite),
-            graph.conflict_count(ConflictKind::WriteAfterRead)
+            "{read_after_write} read after write, {write_after_write} write after write, {write_after_read} write \
+             after read"
         ),
     );
-    line(
-        "parallel",
-        format!("{} levels, the largest has {} transactions", graph.dependency_level_count, graph.parallelism_max),
+    let largest = component_sizes(graph).into_keys().next_back().unwrap_or_default();
+    print_row(
+        "parallelism",
+        format!(
+            "up to {} at once, in {}; the largest has {largest}",
+            format_count(graph.parallelism_max, "transaction"),
+            format_count(graph.connected_component_count, "independent group")
+        ),
     );
     let path = graph.critical_path.iter().filter_map(|index| graph.nodes.get(*index)).take(PRINTED_TRANSACTIONS_MAX);
     let path: Vec<String> = path.map(|node| node.sequence.to_string()).collect();
     let ellipsis = if graph.critical_path.len() > PRINTED_TRANSACTIONS_MAX { " ▸ …" } else { "" };
-    line("critical path", format!("{} long: {}{ellipsis}", graph.critical_path.len(), path.join(" ▸ ")));
-    let sizes: Vec<String> = component_sizes(graph).iter().map(|(size, count)| format!("{count} of {size}")).collect();
-    line("components", format!("{} (transactions: {})", graph.connected_component_count, sizes.join(", ")));
-    line(
-        "patterns",
+    let length = format_count(graph.critical_path.len(), "transaction");
+    print_row("longest chain", format!("{length}, at log positions {}{ellipsis}", path.join(" ▸ ")));
+}
+
+fn print_solver_work(proved_batch: &ProvedBatch) {
+    let ProvedBatch { verdict, statistics, pattern_count, solver_results, lemma_count, .. } = proved_batch;
+    print_row(
+        "obligations",
         format!(
-            "{patterns} in {} windows: {} known, {} newly proved",
-            statistics.windows, statistics.pattern_hits, statistics.pattern_misses
+            "{}, with {}: {} from the cache, {} newly proved",
+            statistics.windows,
+            format_count(pattern_count, "pattern"),
+            statistics.pattern_hits,
+            statistics.pattern_misses
         ),
     );
-    line(
-        "time",
-        format!(
-            "{} us, of which {} us for {} queries to Z3",
-            statistics.total_us, statistics.solver_us, statistics.solver_checks
-        ),
-    );
-    if let Some(times) = solver_time_summary(solver_results) {
-        line("answers", times);
-    }
-    for node in rejected_transactions.iter().take(PRINTED_TRANSACTIONS_MAX) {
-        let winner = node.conflict_winner.map_or_else(String::new, |winner| format!(", lost to {winner}"));
-        line(
-            "rejected",
-            format!("{} {} ({}{winner})", node.sequence, node.transaction, node.rejection_name.unwrap_or("")),
-        );
-    }
-    for (number, statement) in proved_statements(proved_batch).into_iter().enumerate() {
-        line(if number == 0 { "Z3 proved" } else { "" }, statement);
-    }
     if verdict.is_proved() {
-        line("lemmas", format!("{} proved, for encoder version {ENCODER_VERSION}", proved_batch.lemma_count));
-        line(
-            "replay checked",
-            "every rule, including signatures, the state before the batch and the Merkle root".to_owned(),
-        );
-    } else {
-        line("why", verdict.to_string());
+        print_row("lemmas", format!("{lemma_count} proved, for encoder version {ENCODER_VERSION}"));
     }
-    for Numbered { number, attestation } in attestations {
-        let message = &attestation.findings;
-        line(
-            "attested",
-            format!(
-                "number {number}: {}, batches {} to {}, by {} ({}; signatures {})",
-                verdict_name(&message.verdict),
-                message.statement.first_batch,
-                message.statement.last_batch,
-                attestation.prover,
-                message.versions.solver,
-                if attestation.covers_signatures() { "covered" } else { "not covered" }
-            ),
-        );
-    }
-    if attestations.is_empty() {
-        line("attested", "not yet".to_owned());
-    }
+    let [total, solver] = [statistics.total_us, statistics.solver_us].map(format_micros);
+    print_row(
+        "time",
+        format!("{total}, of which {solver} for {}", format_count(statistics.solver_checks, "Z3 query")),
+    );
+    solver_time_summary(solver_results).into_iter().for_each(|times| print_row("time per query", times));
 }
 
 fn describe_configuration_change(change: &ConfigurationChange) -> String {

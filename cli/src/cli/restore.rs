@@ -1,4 +1,4 @@
-//! `seriatim restore`: restores a backup as the first node of a new cluster.
+//! `seriatim backup restore`: restores a backup as the first node of a new cluster.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -22,13 +22,13 @@ const REVOKED_KEYS_WARNING: &str = "if a party has changed its keys since the ba
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  seriatim restore /backups/monday --cluster venue --id 4 --advertise d:7400 \\
+  seriatim backup restore /backups/monday --cluster venue --id 4 --advertise d:7400 \\
       --data-dir /var/lib/seriatim
   seriatim node --cluster venue --id 4 --listen 0.0.0.0:7400 --advertise d:7400 \\
       --data-dir /var/lib/seriatim
 
 More nodes join as usual: `seriatim node --id 5 --members 4=d:7400 …`, then `seriatim admin join 5
-e:7400`. Never reuse a node id. `seriatim verify backup` lists the ids that have been used. See
+e:7400`. Never reuse a node id. `seriatim backup verify` lists the ids that have been used. See
 docs/runbooks/backup-and-restore.md for the full procedure.")]
 pub(crate) struct RestoreArguments {
     /// A backup directory, or a repository written by `seriatim backups`

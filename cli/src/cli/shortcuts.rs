@@ -11,10 +11,11 @@ type CommandPath = &'static [&'static str];
 
 const STATUS_COMMAND_PATH: CommandPath = &["admin", "status"];
 /// The subcommands of `seriatim backup`, each with the command for which it is an alias.
-const BACKUP_SHORTCUTS: [(&str, CommandPath); 5] = [
+const BACKUP_SHORTCUTS: [(&str, CommandPath); 6] = [
     ("create", &["admin", "backup"]),
     ("run", &["backups", "run"]),
     ("list", &["backups", "list"]),
+    ("find", &["backups", "find"]),
     ("verify", &["verify", "backup"]),
     ("restore", &["restore"]),
 ];
@@ -22,7 +23,7 @@ const BACKUP_SHORTCUTS: [(&str, CommandPath); 5] = [
 /// Adds the shortcuts to the command tree, for help, error messages and completions.
 pub(super) fn add_shortcuts(root_command: Command) -> Command {
     let mut backup = Command::new("backup")
-        .about("Create, list, verify and restore backups")
+        .about("Back up the ledger, and list, search, verify and restore backups")
         .subcommand_required(true)
         .arg_required_else_help(true);
     for (order, (name, target)) in BACKUP_SHORTCUTS.into_iter().enumerate() {
@@ -30,6 +31,12 @@ pub(super) fn add_shortcuts(root_command: Command) -> Command {
     }
     let status = clone_command(&root_command, STATUS_COMMAND_PATH);
     root_command.subcommand(status).subcommand(backup)
+}
+
+/// Lists the subcommands of `seriatim backup` that stand for the command `name` or its subcommands.
+pub(super) fn backup_shortcuts_for(name: &str) -> String {
+    let shortcuts = BACKUP_SHORTCUTS.iter().filter(|(_, target)| target.contains(&name) && target[0] != "verify");
+    format!("`seriatim backup {}`", Vec::from_iter(shortcuts.map(|(shortcut, _)| *shortcut)).join("|"))
 }
 
 /// Copies a command, with the options that it inherits from its parent.

@@ -8,6 +8,23 @@ pub(super) struct CommandOutput {
     pub(super) json: Value,
 }
 
+/// Formats a number with its noun, such as `1 batch` or `2 batches`.
+pub(super) fn format_count(count: impl std::fmt::Display, noun: &str) -> String {
+    match count.to_string() {
+        count if count == "1" => format!("1 {noun}"),
+        count if noun.ends_with("ch") => format!("{count} {noun}es"),
+        count => match noun.strip_suffix("ry") {
+            Some(stem) => format!("{count} {stem}ries"),
+            None => format!("{count} {noun}s"),
+        },
+    }
+}
+
+/// Formats microseconds as milliseconds with one decimal.
+pub(super) fn format_micros(micros: u64) -> String {
+    format!("{}.{} ms", micros / 1_000, micros / 100 % 10)
+}
+
 /// Formats a size in bytes with a suitable binary unit.
 pub(super) fn format_size(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -23,8 +40,9 @@ pub(super) fn format_size(bytes: u64) -> String {
 /// Formats rows as aligned columns.
 pub(super) fn format_columns(rows: &[Vec<String>]) -> String {
     let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
+    let widths: Vec<usize> = (0..).map_while(width).collect();
     let line = |row: &Vec<String>| {
-        let cells = row.iter().enumerate().map(|(column, cell)| format!("{cell:<0$}", width(column).unwrap_or(0)));
+        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
     };
     rows.iter().map(line).collect::<Vec<_>>().join("\n")

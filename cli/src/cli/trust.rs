@@ -240,7 +240,10 @@ pub(super) fn format_trust_update(update: &TrustUpdate, trust: &Trust) -> Vec<St
         }
     }];
     if update.compared > 0 {
-        lines.push(format!("compared: {} head(s) saved during offline verification match the ledger", update.compared));
+        lines.push(format!(
+            "compared: the ledger contains {} that offline verification saved",
+            super::text::format_count(update.compared, "head")
+        ));
     }
     let describe_head = |head: &Head| {
         format!("the head of batch {} ({}), recorded during offline verification", head.batch, format_log_time(head))

@@ -17,6 +17,7 @@ mod armor;
 mod swap;
 mod policy;
 mod request;
+mod issuer;
 
 use std::io::{IsTerminal, stderr, stdin};
 use std::path::Path;
@@ -33,7 +34,8 @@ use serde_json::json;
 use super::endpoints::Endpoints;
 use super::explain;
 use arguments::{PartyFormat, WalletCommand};
-use interruption::SubmissionProgress;
+use interruption::{SubmissionProgress, first_contact};
+use issuer::IssuerCommand;
 use keyring::{KeyFiles, Keyring};
 use policy::{PolicyCommand, UnknownChangeOutcome};
 use request::{RecordingSigner, RequestCommand, SigningRequest};
@@ -68,7 +70,21 @@ pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> 
         let outcome = if fault.is::<UnknownChangeOutcome>() { "unknown" } else { "failed" };
         println!("{}", json!({ "outcome": outcome, "detail": detail }));
     }
-    result
+    result.map_err(with_wallet_remedy)
+}
+
+/// Replaces the advice for errors that the wallet shares with the APIs, which cannot name its commands.
+fn with_wallet_remedy(fault: anyhow::Error) -> anyhow::Error {
+    let summary = match (fault.downcast_ref::<Problem>(), fault.downcast_ref::<client::NameFault>()) {
+        (Some(Problem { kind: proto::ProblemKind::NotFound, message, .. }), _) => {
+            format!("{}. `seriatim wallet history` lists this party's transactions", client::visible_text(message))
+        }
+        (_, Some(client::NameFault::Unknown(_))) => {
+            format!("{} with `seriatim wallet name NAME ADDRESS`", explain::format_with_causes(&fault))
+        }
+        _ => return fault,
+    };
+    fault.context(explain::Summary(summary))
 }
 
 /// Unwraps the cause of an `AccountFault`, so that the cause's code can be looked up in the error catalogue.
@@ -116,7 +132,7 @@ async fn dispatch(arguments: WalletArguments, progress: SubmissionProgress) -> a
         // Determine the party before connecting, so that a missing key is reported without waiting for a node.
         party.map_or_else(|| files.party(), Ok)?;
         let client = connect()?;
-        let keys = Box::pin(Keyring::open(&client, files, party, consistency)).await?;
+        let keys = first_contact(Box::pin(Keyring::open(&client, files, party, consistency))).await?;
         anyhow::Ok((client, keys))
     };
     let session = async |party: Option<Party>| {
@@ -164,13 +180,14 @@ async fn dispatch(arguments: WalletArguments, progress: SubmissionProgress) -> a
         }
         WalletCommand::Proof { reference, of: owner, terms, output } => {
             let (owner, (client, wallet_party)) = (resolve_party(owner.as_deref())?, reader().await?);
-            let found = match reference {
-                Some(reference) => {
-                    proof::fetch_by_reference(&client, &owner.map_or(wallet_party, Ok)?, &reference).await
-                }
-                None => proof::fetch_by_terms(&client, &terms.context("specify a reference or --terms")?).await,
+            let owner = reference.is_some().then(|| owner.map_or(wallet_party, Ok)).transpose()?;
+            let fetch = || async {
+                Ok(match reference.as_ref().zip(owner) {
+                    Some((reference, owner)) => proof::fetch_by_reference(&client, &owner, reference).await?,
+                    None => proof::fetch_by_terms(&client, &terms.context("specify a reference or --terms")?).await?,
+                })
             };
-            proof::write(&found?, &output, json)
+            proof::write(&Box::pin(proof::fetch_attested(&client, fetch)).await?, &output, json)
         }
         WalletCommand::Receipt { id, output, with_transaction } => {
             lookups::write_receipt(&reader().await?.0, &id, &output, with_transaction, json).await
@@ -185,6 +202,14 @@ async fn dispatch(arguments: WalletArguments, progress: SubmissionProgress) -> a
                 is_json_output: json,
             };
             Box::pin(settle::run(wallet, arguments)).await
+        }
+        WalletCommand::Issuer(IssuerCommand::Create(arguments)) => {
+            Box::pin(arguments.run(&connect()?, &key, &book_file, json)).await
+        }
+        WalletCommand::Issuer(IssuerCommand::Powers { issuer }) => issuer::print_powers(&book()?, &issuer, json),
+        WalletCommand::Issuer(IssuerCommand::Read(query)) => {
+            let (client, party) = reader().await?;
+            Box::pin(query.run(&client, &book()?, party, json)).await
         }
         WalletCommand::Rotate(arguments) => Box::pin(session(None).await?.rotate(arguments)).await,
         WalletCommand::Policy(PolicyCommand::Read(query)) => {

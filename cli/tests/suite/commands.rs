@@ -8,6 +8,7 @@ mod getting_started;
 mod help;
 mod hsm;
 mod interrupts;
+mod issuers;
 mod languages;
 mod released;
 mod service;

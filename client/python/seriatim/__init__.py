@@ -18,7 +18,7 @@ long as the ledger retains it.
 
 from . import _native, aio, testing
 from ._base import Legs
-from ._blocking import Account, Events, Ledger, connect, in_memory
+from ._blocking import Account, Controller, Events, Ledger, connect, in_memory
 from ._changes import PartyFile, PolicyChange, PolicyStatus, Rotation, ledger_id
 from ._errors import (
     Error,
@@ -31,10 +31,25 @@ from ._errors import (
     SignerRefusal,
     Unavailable,
 )
+from ._issuers import Holder, Holders, Powers
 from ._policy import Policy, PublicKey, Quorum, RecoveryStatus
 from ._proofs import TrustedKeys, verify_proof
 from ._signing import Key, KeySigner, Signer, SigningRequest, StoredKey
-from ._values import Amount, Asset, Balance, Cursor, Event, Kind, Party, Settlement, State, Transfer, address, party_id
+from ._values import (
+    Amount,
+    Asset,
+    Balance,
+    Cursor,
+    Event,
+    Kind,
+    Party,
+    Restriction,
+    Settlement,
+    State,
+    Transfer,
+    address,
+    party_id,
+)
 
 __version__ = _native.VERSION
 
@@ -43,10 +58,13 @@ __all__ = [
     "Amount",
     "Asset",
     "Balance",
+    "Controller",
     "Cursor",
     "Error",
     "Event",
     "Events",
+    "Holder",
+    "Holders",
     "Invalid",
     "Key",
     "KeySigner",
@@ -59,6 +77,7 @@ __all__ = [
     "Policy",
     "PolicyChange",
     "PolicyStatus",
+    "Powers",
     "Pruned",
     "PublicKey",
     "Quorum",
@@ -66,6 +85,7 @@ __all__ = [
     "ReferenceConflict",
     "Rejected",
     "Restored",
+    "Restriction",
     "Rotation",
     "Settlement",
     "Signer",

@@ -23,6 +23,7 @@ from ._base import (
 from ._calls import run
 from ._changes import PolicyChange, PolicyStatus, Rotation, rotation_from, status_after_change, status_from
 from ._convert import Duration, FilePath, to_cursor, to_millis, to_party, to_unix_millis
+from ._issuers import BaseController, Holders, Powers, holders_from, to_asset_id
 from ._policy import PublicKey, RecoveryStatus, recovery_from
 from ._signing import KeySigner, Signer
 from ._values import Amount, Asset, Balance, Cursor, Event, Party, Settlement, balance_from
@@ -102,6 +103,42 @@ class Ledger(BaseLedger):
             Restored: The ledger has lost a policy change that the party file records.
         """
         return Account(self, run(self._native.account_from_file(os.fspath(path))), has_file=True)
+
+    def create_issuer(self, powers: Powers, *, issuer_key: KeySigner, controller_key: KeySigner) -> Party:
+        """Create an issuer whose `Controller` can freeze holders and pause assets, and return its id.
+
+        The id declares the powers, which never change. A repeat returns the same id. Open the issuer with
+        `account_with_keys`, and the controller with `controller`. `change_policy` can replace either's key.
+
+        >>> mint_key, compliance_key = s.Key.generate(), s.Key.generate()
+        >>> issuer = ledger.create_issuer(s.Powers(can_force=True), issuer_key=mint_key, controller_key=compliance_key)
+        >>> mint, controller = ledger.account_with_keys(issuer, [mint_key]), ledger.controller(issuer, [compliance_key])
+        >>> coin = mint.define_asset("COIN", name="Stablecoin", decimals=2)
+        >>> _ = mint.issue("I-1", to=alice.party, amount=coin(100))
+        >>> controller.freeze([alice.party])
+        >>> print(mint.force("Order 17", controller, from_=alice.party, to=issuer, amount=coin(40)).kind)
+        forced
+        >>> sorted((str(holder.total), holder.restriction) for holder in ledger.holders(coin).holders)
+        [('40.00 COIN', None), ('60.00 COIN', 'frozen')]
+        """
+        issuer, controller = (self._key(key, None) for key in (issuer_key, controller_key))
+        return run(self._native.create_issuer(issuer, controller, powers.has_allow_list, powers.can_force))
+
+    def controller(self, issuer: Party, keys: Iterable[KeySigner]) -> Controller:
+        """Open an issuer's controller, with keys that meet the controller's signing policy."""
+        bound = [self._key(key, None) for key in keys]
+        return Controller(run(self._native.controller(to_party(issuer), bound)))
+
+    def controller_from_file(self, path: FilePath) -> Controller:
+        """Open a controller from its party file, which ``seriatim wallet issuer create`` writes."""
+        return Controller(run(self._native.controller_from_file(os.fspath(path))))
+
+    def holders(self, asset: Asset) -> Holders:
+        """List the holders of an asset whose issuer has controls.
+
+        On a private ledger, this needs the issuer's account, its controller, or an auditor's certificate.
+        """
+        return holders_from(run(self._native.holders(to_asset_id(asset))))
 
     def policy(self, party: Party) -> PolicyStatus:
         """Read any party's signing policy and pending recovery."""
@@ -318,6 +355,26 @@ class Account(BaseAccount):
         redemption
         """
         call = self._limited(timeout, not_after).redeem(reference, to_amount(amount))
+        return Settlement(run(call, reference))
+
+    def force(
+        self,
+        reference: str,
+        controller: Controller,
+        *,
+        from_: Party,
+        to: Party,
+        amount: Amount,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """As the issuer, transfer a holder's funds without its consent. The controller signs too.
+
+        The issuer must have declared this power. The holder sees the reference. If its free funds do not suffice, its
+        proposals and holds are withdrawn. Freeze it first, so that it cannot move the funds meanwhile.
+        """
+        account = self._limited(timeout, not_after)
+        call = account.force(reference, controller._native, to_party(from_), to_party(to), to_amount(amount))
         return Settlement(run(call, reference))
 
     def hold(
@@ -629,6 +686,46 @@ class Account(BaseAccount):
         'cash'
         """
         return Events(self._native.events(after, until), has_end=until is not None)
+
+
+class Controller(BaseController):
+    """The controller of an issuer from `Ledger.create_issuer`.
+
+    A change is in force when its call returns. It takes no reference, and is safe to repeat. After `OutcomeUnknown`,
+    repeat the call before you make the opposite change. A write that a control stops raises `Rejected` with code 116.
+    """
+
+    def freeze(self, holders: Iterable[Party]) -> None:
+        """Stop the holders from paying and receiving any of the issuer's assets."""
+        run(self._native.set_frozen(to_parties(holders), is_set=True))
+
+    def unfreeze(self, holders: Iterable[Party]) -> None:
+        """Lift the holders' freezes."""
+        run(self._native.set_frozen(to_parties(holders), is_set=False))
+
+    def allow(self, holders: Iterable[Party]) -> None:
+        """Add the holders to the allow list."""
+        run(self._native.set_allowed(to_parties(holders), is_set=True))
+
+    def disallow(self, holders: Iterable[Party]) -> None:
+        """Remove the holders from the allow list. They keep their funds, but cannot move them."""
+        run(self._native.set_allowed(to_parties(holders), is_set=False))
+
+    def pause(self, asset: Asset) -> None:
+        """Stop all payments of one of the issuer's assets, including issuance."""
+        run(self._native.set_paused(to_asset_id(asset), is_set=True))
+
+    def resume(self, asset: Asset) -> None:
+        """Lift the pause of an asset."""
+        run(self._native.set_paused(to_asset_id(asset), is_set=False))
+
+    def frozen(self) -> list[Party]:
+        """Return the frozen parties."""
+        return run(self._native.frozen())
+
+    def allowed(self) -> list[Party]:
+        """Return the parties on the allow list."""
+        return run(self._native.allowed())
 
 
 class Events(BaseEvents):

@@ -7,7 +7,7 @@ from datetime import datetime
 from decimal import Decimal
 from enum import Enum
 from functools import total_ordering
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Literal, TypeAlias, cast
 
 from . import _native
 from ._convert import from_unix_millis, to_party
@@ -18,6 +18,9 @@ Party: TypeAlias = str
 
 Cursor: TypeAlias = str
 """An opaque position in the ledger's events, which remains valid across restarts."""
+
+Restriction: TypeAlias = Literal["frozen", "not_allowed", "paused"]
+"""Why an issuer stops a party from moving an asset: a freeze, the allow list, or a pause of the asset."""
 
 # No valid amount comes close. The limit stops Decimal("1e999999999") from being expanded.
 EXPONENT_MAX = 300
@@ -183,11 +186,13 @@ class Balance(Extended):
         available: The amount that the party can spend.
         locked: The amount that the party's proposals and holds have locked.
         cursor: The position of the balance, after which its events continue. Equality ignores it.
+        restriction: Why the party cannot move the asset now, or None. Equality ignores it, and past balances omit it.
     """
 
     available: Amount
     locked: Amount
     cursor: Cursor = field(default="", compare=False, repr=False)
+    restriction: Restriction | None = field(default=None, compare=False, repr=False)
 
     @property
     def total(self) -> Amount:
@@ -226,7 +231,8 @@ class Kind(str, Enum):
     """What a settlement does. Each member equals its name in lower case.
 
     A hold is a `PAYMENT` in the state `State.PROPOSED`. The transfer of a `REDEMPTION` names the holder twice. `OTHER`
-    means that the ledger does not show who paid whom, or has pruned the details, so there may be no transfers.
+    means that the ledger does not show who paid whom, or has pruned the details, so there may be no transfers. An
+    issuer made a `FORCED` transfer from a holder's funds, under the issuer's reference.
     """
 
     PAYMENT = "payment"
@@ -234,6 +240,7 @@ class Kind(str, Enum):
     REDEMPTION = "redemption"
     TRADE = "trade"
     OTHER = "other"
+    FORCED = "forced"
 
     def __str__(self) -> str:
         return self.value
@@ -359,4 +366,4 @@ def amount_from(fields: _native._AmountFields) -> Amount:
 
 
 def balance_from(fields: _native._BalanceFields) -> Balance:
-    return Balance(amount_from(fields[0]), amount_from(fields[1]), fields[2])
+    return Balance(amount_from(fields[0]), amount_from(fields[1]), fields[2], cast("Restriction | None", fields[3]))

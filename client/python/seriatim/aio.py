@@ -28,6 +28,7 @@ from ._base import (
 from ._calls import run_async
 from ._changes import PolicyChange, PolicyStatus, Rotation, rotation_from, status_after_change, status_from
 from ._convert import Duration, FilePath, to_cursor, to_millis, to_party, to_unix_millis
+from ._issuers import BaseController, Holders, Powers, holders_from, to_asset_id
 from ._policy import PublicKey, RecoveryStatus, recovery_from
 from ._proofs import TrustedKeys, verification
 from ._signing import KeySigner, Signer
@@ -99,6 +100,30 @@ class Ledger(BaseLedger):
         See `seriatim.Ledger.account_from_file`.
         """
         return Account(self, await run_async(self._native.account_from_file(os.fspath(path))), has_file=True)
+
+    async def create_issuer(self, powers: Powers, *, issuer_key: KeySigner, controller_key: KeySigner) -> Party:
+        """Create an issuer whose `Controller` can freeze holders and pause assets, and return its id.
+
+        See `seriatim.Ledger.create_issuer`.
+        """
+        issuer, controller = (self._key(key, asyncio.get_running_loop()) for key in (issuer_key, controller_key))
+        return await run_async(self._native.create_issuer(issuer, controller, powers.has_allow_list, powers.can_force))
+
+    async def controller(self, issuer: Party, keys: Iterable[KeySigner]) -> Controller:
+        """Open an issuer's controller, with keys that meet the controller's signing policy."""
+        bound = [self._key(key, asyncio.get_running_loop()) for key in keys]
+        return Controller(await run_async(self._native.controller(to_party(issuer), bound)))
+
+    async def controller_from_file(self, path: FilePath) -> Controller:
+        """Open a controller from its party file, which ``seriatim wallet issuer create`` writes."""
+        return Controller(await run_async(self._native.controller_from_file(os.fspath(path))))
+
+    async def holders(self, asset: Asset) -> Holders:
+        """List the holders of an asset whose issuer has controls.
+
+        See `seriatim.Ledger.holders`.
+        """
+        return holders_from(await run_async(self._native.holders(to_asset_id(asset))))
 
     async def policy(self, party: Party) -> PolicyStatus:
         """Read any party's signing policy and pending recovery."""
@@ -274,6 +299,25 @@ class Account(BaseAccount):
         See `seriatim.Account.redeem`.
         """
         call = self._limited(timeout, not_after).redeem(reference, to_amount(amount))
+        return Settlement(await run_async(call, reference))
+
+    async def force(
+        self,
+        reference: str,
+        controller: Controller,
+        *,
+        from_: Party,
+        to: Party,
+        amount: Amount,
+        not_after: datetime | None = None,
+        timeout: Duration | None = None,
+    ) -> Settlement:
+        """As the issuer, transfer a holder's funds without its consent. The controller signs too.
+
+        See `seriatim.Account.force`.
+        """
+        account = self._limited(timeout, not_after)
+        call = account.force(reference, controller._native, to_party(from_), to_party(to), to_amount(amount))
         return Settlement(await run_async(call, reference))
 
     async def hold(
@@ -525,6 +569,45 @@ class Account(BaseAccount):
         See `seriatim.Account.events`.
         """
         return Events(self._native.events(after, until), has_end=until is not None)
+
+
+class Controller(BaseController):
+    """The controller of an issuer from `Ledger.create_issuer`.
+
+    See `seriatim.Controller`.
+    """
+
+    async def freeze(self, holders: Iterable[Party]) -> None:
+        """Stop the holders from paying and receiving any of the issuer's assets."""
+        await run_async(self._native.set_frozen(to_parties(holders), is_set=True))
+
+    async def unfreeze(self, holders: Iterable[Party]) -> None:
+        """Lift the holders' freezes."""
+        await run_async(self._native.set_frozen(to_parties(holders), is_set=False))
+
+    async def allow(self, holders: Iterable[Party]) -> None:
+        """Add the holders to the allow list."""
+        await run_async(self._native.set_allowed(to_parties(holders), is_set=True))
+
+    async def disallow(self, holders: Iterable[Party]) -> None:
+        """Remove the holders from the allow list. They keep their funds, but cannot move them."""
+        await run_async(self._native.set_allowed(to_parties(holders), is_set=False))
+
+    async def pause(self, asset: Asset) -> None:
+        """Stop all payments of one of the issuer's assets, including issuance."""
+        await run_async(self._native.set_paused(to_asset_id(asset), is_set=True))
+
+    async def resume(self, asset: Asset) -> None:
+        """Lift the pause of an asset."""
+        await run_async(self._native.set_paused(to_asset_id(asset), is_set=False))
+
+    async def frozen(self) -> list[Party]:
+        """Return the frozen parties."""
+        return await run_async(self._native.frozen())
+
+    async def allowed(self) -> list[Party]:
+        """Return the parties on the allow list."""
+        return await run_async(self._native.allowed())
 
 
 class Events(BaseEvents):

@@ -9,6 +9,7 @@ use pyo3::prelude::*;
 
 use crate::call::Call;
 use crate::connection::Connection;
+use crate::controller::Controller;
 use crate::events::Events;
 use crate::failure::{BindingResult, Failure};
 use crate::keys::KeySigner;
@@ -94,8 +95,14 @@ impl From<SwapStep> for PythonSwapStep {
     }
 }
 
-pub(crate) fn balance_fields(balance: &settle::Balance) -> (AmountFields, AmountFields, String) {
-    (amount_fields(balance.available()), amount_fields(balance.locked()), balance.cursor().to_string())
+pub(crate) fn balance_fields(balance: &settle::Balance) -> (AmountFields, AmountFields, String, Option<&'static str>) {
+    let restriction = balance.restriction().map(settle::Restriction::name);
+    (
+        amount_fields(balance.available()),
+        amount_fields(balance.locked()),
+        balance.cursor().to_string(),
+        restriction,
+    )
 }
 
 impl Account {
@@ -176,6 +183,22 @@ impl Account {
         let handle = self.handle()?;
         Ok(Call::uncancellable(async move {
             Ok(Settlement(handle.account.redeem(&reference, handle.resolve_amount(amount).await?).await?))
+        }))
+    }
+
+    fn force(
+        &self,
+        reference: String,
+        controller: &Controller,
+        from_: &Party,
+        to: &Party,
+        amount: AmountArgument,
+    ) -> BindingResult<Call> {
+        let (handle, controller, from, to) = (self.handle()?, controller.sdk_controller()?, from_.0, to.0);
+        Ok(Call::uncancellable(async move {
+            Ok(Settlement(
+                handle.account.force(&reference, &controller, from, to, handle.resolve_amount(amount).await?).await?,
+            ))
         }))
     }
 

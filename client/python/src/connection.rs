@@ -13,13 +13,14 @@ use seams::sync::Mutex;
 
 use crate::account::{Account, balance_fields};
 use crate::call::Call;
+use crate::controller::Controller;
 use crate::events::Events;
 use crate::failure::{BindingResult, Failure};
 use crate::keys::KeySigner;
 use crate::policy::{PolicyStatus, change_from_bytes, encode_changes, public_key_from_text};
 use crate::runtime::ProcessBound;
 use crate::signer::{ExternalSigner, SigningQueue, SigningQueueEntry};
-use crate::values::{AssetFields, Key, Party, Settlement, asset_fields, parse_cursor};
+use crate::values::{AssetFields, Key, Party, Settlement, amount_fields, asset_fields, parse_cursor};
 
 /// The maximum number of cached assets. The cache is cleared when it reaches this size.
 const CACHED_ASSETS_MAX: usize = 100_000;
@@ -134,6 +135,58 @@ impl Ledger {
         Ok(Call::cancellable(async move {
             let account = connection.ledger.account_from_file(path).await?;
             Ok(Account::new(connection, account))
+        }))
+    }
+
+    fn create_issuer(
+        &self,
+        issuer_key: &KeySigner,
+        controller_key: &KeySigner,
+        has_allow_list: bool,
+        can_force: bool,
+    ) -> BindingResult<Call> {
+        let (connection, mut powers) = (self.connection()?, settle::Powers::default());
+        (powers.has_allow_list, powers.can_force) = (has_allow_list, can_force);
+        let keys = [issuer_key, controller_key].map(|key| Arc::clone(&key.0));
+        Ok(Call::uncancellable(async move {
+            Ok(connection.ledger.create_issuer(powers, &*keys[0], &*keys[1]).await?.to_string())
+        }))
+    }
+
+    fn controller(&self, issuer: &Party, keys: Vec<Bound<'_, KeySigner>>) -> BindingResult<Call> {
+        let (connection, issuer) = (self.connection()?, issuer.0);
+        let keys = keys.iter().map(|key| Arc::clone(&key.get().0)).collect();
+        Ok(Call::cancellable(async move {
+            let controller = connection.ledger.controller(issuer, keys).await?;
+            Ok(Controller::new(connection, controller))
+        }))
+    }
+
+    fn controller_from_file(&self, path: PathBuf) -> BindingResult<Call> {
+        let connection = self.connection()?;
+        Ok(Call::cancellable(async move {
+            let controller = connection.ledger.controller_from_file(path).await?;
+            Ok(Controller::new(connection, controller))
+        }))
+    }
+
+    fn holders(&self, asset: String) -> BindingResult<Call> {
+        let connection = self.connection()?;
+        Ok(Call::cancellable(async move {
+            let list = connection.ledger.holders(&connection.fetch_asset(&asset).await?).await?;
+            let fields = |it: &settle::Holder| {
+                (
+                    it.party.to_string(),
+                    it.total.minor_units(),
+                    it.locked.minor_units(),
+                    it.restriction.map(settle::Restriction::name),
+                )
+            };
+            Ok((
+                Vec::from_iter(list.holders.iter().map(fields)),
+                amount_fields(&list.supply),
+                list.cursor.to_string(),
+            ))
         }))
     }
 

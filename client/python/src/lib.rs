@@ -21,6 +21,7 @@ mod keys;
 mod signer;
 mod connection;
 mod account;
+mod controller;
 mod events;
 mod proof;
 mod local;
@@ -51,6 +52,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(connection::connect, module)?)?;
     module.add_function(wrap_pyfunction!(proof::verify_with_file, module)?)?;
     module.add_function(wrap_pyfunction!(proof::verify_with_keys, module)?)?;
+    module.add_function(wrap_pyfunction!(controller::issuer_powers, module)?)?;
     module.add_function(wrap_pyfunction!(proof::ledger_id, module)?)?;
     #[cfg(debug_assertions)]
     module.add_function(wrap_pyfunction!(call::panicking_call, module)?)?;

@@ -81,5 +81,5 @@ class Parity(unittest.TestCase):
 
         for name in "connect", "in_memory", "verify_proof":
             self.assertEqual(describe(getattr(s, name)), describe(getattr(s.aio, name)))
-        for name in "Ledger", "Account", "Events":
+        for name in "Ledger", "Account", "Controller", "Events":
             self.assertEqual(methods(getattr(s, name)), methods(getattr(s.aio, name)))

@@ -32,6 +32,34 @@ class Blocking(Funded):
         self.assertEqual(self.alice.pay("P", to=BOB, amount=self.usd(6000)), self.alice.lookup("P"))
         self.assertEqual(self.bob.balance(self.usd).available, self.usd(6000))
 
+    def test_a_controller_restricts_holders(self) -> None:
+        keys, powers = (
+            {"issuer_key": s.Key.generate(), "controller_key": s.Key.generate()},
+            s.Powers(has_allow_list=True),
+        )
+        issuer = self.ledger.create_issuer(powers, **keys)
+        self.assertEqual((self.ledger.create_issuer(powers, **keys), s.Powers.of(issuer)), (issuer, powers))
+        mint = self.ledger.account_with_keys(issuer, [keys["issuer_key"]])
+        controller = self.ledger.controller(issuer, [keys["controller_key"]])
+        coin = mint.define_asset("COIN", name="Coin", decimals=0)
+        controller.allow([ALICE, BOB])
+        mint.issue("I", to=ALICE, amount=coin(10))
+        for restriction, impose, lift, subject in [
+            ("frozen", controller.freeze, controller.unfreeze, [ALICE]),
+            ("not_allowed", controller.disallow, controller.allow, [ALICE]),
+            ("paused", controller.pause, controller.resume, coin),
+        ]:
+            impose(subject)
+            self.assertEqual(self.alice.balance(coin).restriction, restriction)
+            self.assertRaisesRegex(s.Rejected, "by the issuer", self.alice.pay, restriction, to=BOB, amount=coin(1))
+            lift(subject)
+            self.alice.pay(restriction, to=BOB, amount=coin(1))
+        self.assertEqual((controller.frozen(), controller.allowed()), ([], sorted([ALICE, BOB])))
+        self.assertEqual(
+            {it.party: it.total for it in self.ledger.holders(coin).holders}, {ALICE: coin(7), BOB: coin(3)}
+        )
+        self.assertRaisesRegex(s.Invalid, "never", mint.force, "F", controller, from_=ALICE, to=BOB, amount=coin(1))
+
     def test_references_are_normalised(self) -> None:
         paid = self.alice.pay("caf\u00e9", to=BOB, amount=self.usd(1))
         self.assertEqual(self.alice.pay("cafe\u0301", to=BOB, amount=self.usd(1)), paid)

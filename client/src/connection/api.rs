@@ -165,6 +165,24 @@ pub trait LedgerApi: Send + Sync + Debug + 'static {
         unsupported_request_error()
     }
 
+    /// Returns a page of the holders of an asset with issuer controls.
+    #[doc(hidden)]
+    fn list_holders(
+        &self,
+        _request: wire::ListHoldersRequest,
+    ) -> BoxFuture<'static, Result<wire::ListHoldersResponse, Problem>> {
+        unsupported_request_error()
+    }
+
+    /// Returns one holder's outputs in an asset with issuer controls, and the restriction on them.
+    #[doc(hidden)]
+    fn get_holder(
+        &self,
+        _request: wire::GetHolderRequest,
+    ) -> BoxFuture<'static, Result<wire::GetHolderResponse, Problem>> {
+        unsupported_request_error()
+    }
+
     /// Returns an asset's description (its name and decimals).
     fn get_asset(
         &self,

@@ -152,7 +152,7 @@ pub async fn assemble_proof(
     nodes: Option<&Client>,
 ) -> Result<Vec<Hash>, Problem> {
     let unavailable_error = || {
-        let message = "the proof needs batches that are not in the archive. `seriatim backups list` shows which it has";
+        let message = "the proof needs batches that are not in the archive. `seriatim backup list` shows which it has";
         Problem::new(ProblemKind::PositionUnavailable, message)
     };
     let plan = plan.ok_or_else(unavailable_error)?;

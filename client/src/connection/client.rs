@@ -4,6 +4,7 @@
 mod attempts;
 mod bulk_lookups;
 mod reconciliation;
+mod holders;
 mod clock;
 mod cluster;
 mod cosigned;

@@ -206,6 +206,8 @@ impl LedgerApi for GrpcNode {
     unary!(get_asset, GetAssetRequest, GetAssetResponse);
     unary!(get_asset_status, GetAssetRequest, AssetStatus);
     unary!(get_balances, GetBalancesRequest, Balances);
+    unary!(list_holders, ListHoldersRequest, ListHoldersResponse);
+    unary!(get_holder, GetHolderRequest, GetHolderResponse);
     unary!(get_overview, GetClusterRequest, NodeOverview);
     unary!(find_position, FindPositionRequest, LogPosition);
     unary!(get_references, GetReferencesRequest, ReferenceStatuses);

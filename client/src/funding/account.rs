@@ -83,6 +83,7 @@ impl Account {
     /// Returns the same errors as [`Self::open`].
     #[compiled_once]
     pub async fn open_for(client: &Client, signer: Arc<dyn Signer>) -> Result<Self, Problem> {
+        crate::write::refuse_controller(&signer.party())?;
         client.read_for(Arc::clone(&signer));
         let wallet = Wallet::open(client, &[signer.party()], WalletOptions::default()).await?;
         Ok(Self::new(client.clone(), wallet, signer))

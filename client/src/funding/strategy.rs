@@ -246,6 +246,7 @@ pub(crate) async fn open_with_refresh_mode(
     options: &StrategyOptions,
     refresh: RefreshMode,
 ) -> Result<Arc<dyn Strategy>, OpenFault> {
+    crate::write::refuse_controller(&owner.signer.party())?;
     client.read_for(Arc::clone(&owner.signer));
     if let Some(outbox) = &options.outbox {
         // Check that a node is reachable, so that opening fails now instead of after each transaction's deadline.

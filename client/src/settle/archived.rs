@@ -111,8 +111,7 @@ impl<'a> ArchivedEvents<'a> {
         let mut records = self.archive.read_batches_from(first).await?;
         records.retain(|record| record.head.batch <= last);
         let Some(oldest) = records.first().filter(|record| record.head.batch == first) else {
-            let message =
-                format!("the archive lacks batch {first}: `seriatim backups list` shows which batches it has");
+            let message = format!("the archive lacks batch {first}: `seriatim backup list` shows which batches it has");
             return Err(Error::from_problem_kind(ErrorKind::Pruned, ProblemKind::PositionUnavailable, message));
         };
         if first == position && !self.cursor.as_ref().is_some_and(|cursor| cursor.is_in_batch_of(&oldest.head)) {

@@ -8,6 +8,7 @@ use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::books::{AssetBalance, AssetBalances, add_to_balance};
+use ledger::controls::Restriction;
 use ledger::{AssetType, Party};
 use proto::convert::Balances;
 use proto::wire::find_position_request::After;
@@ -27,6 +28,7 @@ pub struct Balance {
     locked: Amount,
     total: Amount,
     cursor: Cursor,
+    restriction: Option<Restriction>,
 }
 
 impl Account {
@@ -46,11 +48,9 @@ impl Account {
             if is_injected(InjectedBug::BalanceCursorReadFirst) { Some(self.ledger().cursor().await?) } else { None };
         let Balances { head, balances_by_asset: mut assets } =
             self.ledger().read_with_retries(self.timeout, || self.fetch_balances(Some(asset.id()))).await?;
-        Ok(Balance::new(
-            asset,
-            assets.remove(&asset.id()).unwrap_or_default(),
-            early_cursor.unwrap_or_else(|| self.ledger().cursor_at(&head)),
-        ))
+        let cursor = early_cursor.unwrap_or_else(|| self.ledger().cursor_at(&head));
+        let balance = Balance::new(asset, assets.remove(&asset.id()).unwrap_or_default(), cursor);
+        self.ledger().read_with_retries(self.timeout, || self.with_restriction(balance.clone())).await
     }
 
     /// All of the party's balances at one point in the log, including those of unsolicited assets that other parties
@@ -71,7 +71,12 @@ impl Account {
         let read = || async {
             let Balances { head, balances_by_asset: sums } = self.fetch_balances(None).await?;
             let assets = self.ledger().find_assets(sums.keys().copied().collect()).await?;
-            Ok(to_balances(&sums, &assets, &self.ledger().cursor_at(&head)))
+            let balances = to_balances(&sums, &assets, &self.ledger().cursor_at(&head));
+            stream::iter(balances)
+                .map(|it| self.with_restriction(it))
+                .buffered(CONCURRENT_BALANCE_READS_MAX)
+                .try_collect()
+                .await
         };
         self.ledger().read_with_retries(self.timeout, read).await
     }
@@ -94,6 +99,13 @@ impl Account {
     pub async fn balances_at(&self, cursor: &Cursor) -> Result<Vec<Balance>, Error> {
         let mut balances = self.ledger().read_balances_at(&[self.party()], cursor, self.timeout).await?;
         Ok(balances.remove(&self.party()).unwrap_or_default())
+    }
+
+    async fn with_restriction(&self, balance: Balance) -> Result<Balance, Error> {
+        Ok(Balance {
+            restriction: self.client().restriction(&balance.total.asset().id(), self.party()).await?,
+            ..balance
+        })
     }
 
     async fn fetch_balances(&self, asset: Option<AssetType>) -> Result<Balances, Error> {
@@ -228,12 +240,28 @@ impl Balance {
         &self.cursor
     }
 
+    /// Why the party cannot move the asset now, if its issuer has restricted it. The amounts do not reflect this. It is
+    /// always `None` for a past balance.
+    ///
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// # let (mint, controller, coin) = client::example::stablecoin(&ledger, &alice).await?;
+    /// controller.freeze(&[alice.party()]).await?;
+    /// assert_eq!(alice.balance(&coin).await?.restriction(), Some(Restriction::Frozen));
+    /// # });
+    /// ```
+    #[must_use]
+    pub const fn restriction(&self) -> Option<Restriction> {
+        self.restriction
+    }
+
     fn new(asset: &Asset, sum: AssetBalance, cursor: Cursor) -> Self {
         Self {
             available: asset.amount_from_sum(sum.free),
             locked: asset.amount_from_sum(sum.locked),
             total: asset.amount_from_sum(sum.total()),
             cursor,
+            restriction: None,
         }
     }
 }

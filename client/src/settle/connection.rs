@@ -273,6 +273,7 @@ impl Ledger {
                 "the signer acts for {actual}, not for {party}: check the key"
             )));
         }
+        crate::write::refuse_controller(&party).map_err(Error::from_request)?;
         let account =
             self.read_with_retries(self.0.timeout, || Account::open(self, party, Arc::clone(&signer))).await?;
         self.0.expiry_task.call_once(|| drop(seams::tasks::spawn(release_expired_funds(Arc::downgrade(&self.0)))));

@@ -3,6 +3,7 @@
 use std::fmt::{self, Display};
 
 use ledger::Rejection;
+use ledger::controls::RestrictionNotice;
 use proto::addressee::LedgerMismatch;
 use proto::problem::Retry;
 use proto::{Problem, ProblemKind};
@@ -172,6 +173,14 @@ impl Error {
         Self::from_problem_kind(ErrorKind::Invalid, ProblemKind::BadRequest, message)
     }
 
+    /// Like `from`, but reports a bad request as the caller's mistake.
+    pub(super) fn from_request(problem: Problem) -> Self {
+        match problem.kind == ProblemKind::BadRequest {
+            true => Self::new(ErrorKind::Invalid, problem.kind.code(), problem),
+            false => problem.into(),
+        }
+    }
+
     pub(super) fn outcome_unknown(cause: impl Display) -> Self {
         let message =
             format!("the outcome is not known yet, so repeat the call with the same reference. Cause: {cause}");
@@ -209,6 +218,13 @@ impl Error {
             let message = "the party has rotated its keys or changed its signing policy, and this account does not sign under \
                  that policy: open it with `account_from_file`, or with `account_with_keys` and the current keys";
             return Self::with_code(ErrorKind::Rejected, SIGNATURE_INVALID, message);
+        }
+        if RestrictionNotice::of(rejection).is_some() {
+            return Self::new(
+                ErrorKind::Rejected,
+                rejection.code(),
+                format_args!("{rejection}. {}", RestrictionNotice::ADVICE),
+            );
         }
         // Treat `GroupMemberRejected` as transient too. Resolving an atomic group reports only its last transaction, so
         // a retry is needed to learn the actual cause.

@@ -52,13 +52,18 @@ impl Ledger {
     /// Code 126 if the policy names none of the keys, or any error of [`Self::account`].
     #[compiled_once]
     pub async fn account_with_keys(&self, party: Party, keys: Vec<Arc<dyn KeySigner>>) -> Result<Account, Error> {
-        let current = effective_policy(&self.policy(party).await?).keys();
-        if !keys.iter().any(|key| current.contains(&key.public_key())) {
-            return Err(
-                retired_keys_error(ProblemKind::Forbidden, &party, "none of them is among its current keys").into()
-            );
-        }
+        self.require_current_key(party, &keys).await?;
         self.account(PolicySigner::new(self.client(), party, keys)).await
+    }
+
+    pub(super) async fn require_current_key(&self, party: Party, keys: &[Arc<dyn KeySigner>]) -> Result<(), Error> {
+        let current = effective_policy(&self.policy(party).await?).keys();
+        match keys.iter().any(|key| current.contains(&key.public_key())) {
+            true => Ok(()),
+            false => {
+                Err(retired_keys_error(ProblemKind::Forbidden, &party, "none of them is among its current keys").into())
+            }
+        }
     }
 
     /// Opens an account from a key file, or from a party file (which lists a party's keys). A party file next to the

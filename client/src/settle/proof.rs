@@ -63,7 +63,11 @@ pub fn verify_proof(proof: &[u8], trusted: &mut dyn KeySource) -> Result<Settlem
         time: Some(proved.time),
         ..Settlement::new(State::Settled, proved.transaction, legs.iter().map(transfer).collect())
     };
-    Ok(if net_legs.is_some() { settlement.into_capture() } else { settlement.with_event_kind(proved.event) })
+    Ok(if net_legs.is_some() {
+        settlement.into_capture()
+    } else {
+        settlement.with_event_kind(proved.event).with_forced(proved.is_forced())
+    })
 }
 
 impl Account {
@@ -102,7 +106,9 @@ impl Account {
             Error::from_problem_kind(
                 ErrorKind::Invalid,
                 ProblemKind::NotFound,
-                "no settlement of this party has the reference: check the reference and its owner. A receiver must name the payer",
+                "no settlement of this party has the reference: check the reference and its owner. A receiver must \
+                 name \
+                 the payer, and a forced transfer's holder the issuer",
             )
         };
         if payer != self.party() && self.lookup_from(reference, payer).await?.is_none() {

@@ -44,6 +44,9 @@ pub enum Kind {
     /// The settlement cannot be classified, because the ledger does not show who paid whom or has pruned the details.
     /// The balance changes in its event are still exact.
     Other,
+    /// The asset's issuer and its controller [transfer](super::Account::force) a holder's funds without its consent.
+    /// The reference belongs to the issuer.
+    Forced,
 }
 
 /// The state of a settlement. Funds change hands only in [`Self::Settled`].
@@ -245,6 +248,10 @@ impl Settlement {
         if event == EventKind::Issued { Self { kind: Kind::Issue, ..self } } else { self }
     }
 
+    pub(super) fn with_forced(self, is_forced: bool) -> Self {
+        if is_forced { Self { kind: Kind::Forced, ..self } } else { self }
+    }
+
     /// Sets the kind of a captured hold, which remains a payment even if its onward transfer has other payers.
     pub(super) fn into_capture(self) -> Self {
         Self { kind: Kind::Payment, ..self }
@@ -280,6 +287,7 @@ impl Settlement {
             expires_at: event.allocations.iter().map(|(_, locked)| locked.expires_at).min(),
             ..Self::new(state, event.transaction, Transfer::from_legs(&event.legs, assets)).with_event_kind(event.kind)
         }
+        .with_forced(event.is_forced())
     }
 }
 
@@ -316,6 +324,7 @@ impl Kind {
             Self::Redemption => "redemption",
             Self::Trade => "trade",
             Self::Other => "other",
+            Self::Forced => "forced",
         }
     }
 }
@@ -402,7 +411,11 @@ impl Eq for Settlement {}
 impl Display for Settlement {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Transfer { receiver, amount, .. } in &self.transfers {
-            let relation = if self.kind == Kind::Redemption { "redeemed by" } else { "to" };
+            let relation = match self.kind {
+                Kind::Redemption => "redeemed by",
+                Kind::Forced => "forced by the issuer to",
+                Kind::Payment | Kind::Issue | Kind::Trade | Kind::Other => "to",
+            };
             write!(formatter, "{amount} {relation} {}, ", receiver.address())?;
         }
         write!(formatter, "{} in transaction {}", self.state.name(), self.transaction)

@@ -92,6 +92,8 @@ impl<N: LedgerApi> Ledger for NodeService<N> {
         get_asset(GetAssetRequest) -> wire::GetAssetResponse;
         get_asset_status(GetAssetRequest) -> wire::AssetStatus;
         get_balances(GetBalancesRequest) -> wire::Balances;
+        list_holders(ListHoldersRequest) -> wire::ListHoldersResponse;
+        get_holder(GetHolderRequest) -> wire::GetHolderResponse;
         get_overview(GetClusterRequest) -> wire::NodeOverview;
         find_position(FindPositionRequest) -> wire::LogPosition;
         get_references(GetReferencesRequest) -> wire::ReferenceStatuses;

@@ -21,10 +21,12 @@ pub const DEFAULT_SUPPORTED_METHODS: &[&str] = &[
     "get_asset",
     "get_asset_status",
     "get_balances",
+    "get_holder",
     "get_policies",
     "get_policy_statement",
     "get_reference",
     "get_references",
+    "list_holders",
     "list_policy_changes",
     "list_proposals",
     "watch_changes",
@@ -120,6 +122,8 @@ define_interceptor! {
         watch_changes(WatchEventsRequest) -> ChangeStream;
         get_overview(GetClusterRequest) -> wire::NodeOverview;
         get_balances(GetBalancesRequest) -> wire::Balances;
+        list_holders(ListHoldersRequest) -> wire::ListHoldersResponse;
+        get_holder(GetHolderRequest) -> wire::GetHolderResponse;
         find_position(FindPositionRequest) -> wire::LogPosition;
         get_references(GetReferencesRequest) -> wire::ReferenceStatuses;
         find_reference(FindReferenceRequest) -> wire::FindReferenceResponse;

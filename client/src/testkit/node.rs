@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
+use ledger::controls::Restriction;
 use ledger::description::{FirstDescription, SignedDescription};
 use ledger::identifier::canonical_bytes;
 use ledger::policy::{ReadCredential, SignedPolicyStatement};
@@ -473,6 +474,41 @@ impl LedgerApi for LocalNode {
                 LogTime::from_unix_millis(request.now_ms),
             );
             Ok((&convert::Balances { head: state.head(), balances_by_asset: assets }).into())
+        })
+    }
+
+    // Both reads of holders return a single page, so the first page's batch is never needed again.
+    fn list_holders(
+        &self,
+        request: wire::ListHoldersRequest,
+    ) -> BoxFuture<'static, Result<wire::ListHoldersResponse, Problem>> {
+        self.respond(|inner| {
+            check_credentials(inner, &request.passes)?;
+            let (asset, state) = (convert::asset(request.asset.as_ref())?, inner.state());
+            convert::issuer_of_listed_asset(&asset)?;
+            if request.batch.is_some_and(|batch| batch != state.head().batch) {
+                return Err(Problem::new(
+                    ProblemKind::PositionUnavailable,
+                    "the ledger has changed: list the holders again",
+                ));
+            }
+            Ok((&state.holders.page(&asset, None, usize::MAX, state.head())).into())
+        })
+    }
+
+    fn get_holder(
+        &self,
+        request: wire::GetHolderRequest,
+    ) -> BoxFuture<'static, Result<wire::GetHolderResponse, Problem>> {
+        self.respond(|inner| {
+            check_credentials(inner, &request.passes)?;
+            let (asset, state) = (convert::asset(request.asset.as_ref())?, inner.state());
+            let holder = convert::identifier("holder", &request.holder)?;
+            let mut outputs = state.holdings_page(&holder, None, usize::MAX).0;
+            outputs.retain(|output| request.limit > 0 && output.contract.asset() == asset);
+            let restriction = Restriction::of(&asset, &holder, |flag| state.holders.grant_count(flag) > 0);
+            let holdings = convert::Holdings { outputs, head: state.head(), next: None };
+            Ok((&convert::HolderStatus { holdings, restriction }).into())
         })
     }
 

@@ -13,6 +13,7 @@ use ledger::bundle::BundleBuilder;
 use ledger::certificate::{Attested, ValidatorSet, VerdictBitmap};
 use ledger::check::{LedgerIdentity, check_submissions};
 use ledger::commitments::Commitments;
+use ledger::controls::{Flag, HolderIndex};
 use ledger::effects::Refund;
 use ledger::entry::CertifiedBundle;
 use ledger::history::KeptHistory;
@@ -72,6 +73,7 @@ pub(super) struct LocalLedgerState {
     pub(super) pruned_references: Option<ForgottenReferences>,
     pub(super) policies: PolicyTable,
     policy_records: Vec<PolicyRecord>,
+    pub(super) holders: HolderIndex,
 }
 
 /// The complete update of one batch, before it is filtered for a subscriber's parties.
@@ -125,6 +127,7 @@ impl LocalLedgerState {
             pruned_references: None,
             policies: PolicyTable::default(),
             policy_records: Vec::new(),
+            holders: HolderIndex::default(),
         }
     }
 
@@ -448,6 +451,7 @@ impl LocalLedgerState {
                 self.spenders_by_output.insert(consumed.output.id, spender.transaction);
             }
         }
+        self.holders.apply_batch(&effects);
         self.unspent_outputs.extend(effects.created.iter().map(|output| (output.id, *output)));
         for record in &effects.records {
             self.position_and_batch_by_transaction.insert(record.transaction, (record.sequence, head.batch));
@@ -553,5 +557,9 @@ impl LedgerView for LocalLedgerState {
             Contract::Grant(_) | Contract::Allocation(_) => false,
         };
         Ok(self.unspent_outputs.values().filter(predicate).take(limit).copied().collect())
+    }
+
+    fn grant_count(&self, flag: &Flag) -> Result<i128, ViewFault> {
+        Ok(self.holders.grant_count(flag))
     }
 }

@@ -81,6 +81,12 @@ impl TransactionBuilder {
         self
     }
 
+    /// Replaces the signers that the operations so far have required, for a forced transaction.
+    pub(crate) fn replace_signers(&mut self, parties: [Party; 2]) -> &mut Self {
+        self.signers = parties.into();
+        self
+    }
+
     /// Makes the transaction valid only on a ledger whose log contains `head`. This overrides
     /// [`crate::ClientBuilder::sign_observed_head`], and applies to any number of signers.
     pub fn after_head(&mut self, head: &Head) -> &mut Self {

@@ -13,7 +13,7 @@ use proto::convert::Proposal;
 
 use super::kinds::Write;
 use super::legs::allocations_fitting_one_refund;
-use super::send::{rebuild_if_outdated, sign};
+use super::send::{rebuild_if_outdated, sign_and_submit};
 use crate::connection::client::Client;
 use crate::connection::holdings::{quantity_of, skip_overflowing};
 use crate::connection::signer::Signer;
@@ -74,9 +74,7 @@ pub async fn merge_positions(client: &Client, signer: &Arc<dyn Signer>, asset: A
 async fn send_merge(client: &Client, signer: &Arc<dyn Signer>, merge: &Write) -> Result<Outcome, Unsettled> {
     let send = || async {
         let members = merge.build(client.begin().await.map_err(Unsettled::Refused)?, signer.party(), None)?;
-        let signed = sign(client, &**signer, members).await?.0.swap_remove(0);
-        let outcome = client.submit(&signed).await;
-        Ok::<_, Unsettled>((client.reauthorize(&signed, std::slice::from_ref(signer), outcome).await, ()))
+        Ok::<_, Unsettled>((sign_and_submit(client, std::slice::from_ref(signer), members).await?, ()))
     };
     Ok(rebuild_if_outdated(client, send).await?.0)
 }

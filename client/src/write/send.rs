@@ -10,7 +10,7 @@ use crate::connection::client::Client;
 use crate::connection::rebuild::RebuildCounter;
 use crate::connection::signer::Signer;
 use crate::transaction::faults::AccountFault;
-use crate::transaction::outcome::Outcome;
+use crate::transaction::outcome::{Outcome, SignedSubmission};
 use crate::transaction::prepared::{Prepared, SignedTransaction};
 
 /// Signs a transaction or an atomic group. Returns the signed transactions, and the body of the first.
@@ -33,6 +33,23 @@ pub async fn sign(
     // transactions for offline signing needs the whole atomic group.
     let (signed, mut bodies): (_, Vec<_>) = signed.into_iter().map(Prepared::into_signed).collect::<Result<_, _>>()?;
     Ok((signed, bodies.swap_remove(0)))
+}
+
+/// Signs a transaction or an atomic group with each of `signers` that it needs, and submits it.
+pub(super) async fn sign_and_submit(
+    client: &Client,
+    signers: &[Arc<dyn Signer>],
+    members: Vec<Prepared>,
+) -> Result<Outcome, AccountFault> {
+    let mut signed = Vec::new();
+    for mut member in members {
+        for signer in signers {
+            member = client.sign_if_required(&**signer, member).await?;
+        }
+        signed.push(member.finish()?);
+    }
+    let outcome = Outcome::from_group(client.submit_group(&signed).await);
+    Ok(client.reauthorize_group(SignedSubmission::from_transactions(&signed), signers, outcome).await)
 }
 
 impl Client {

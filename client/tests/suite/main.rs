@@ -4,6 +4,7 @@
 mod support;
 mod address_book;
 mod audit;
+mod controls;
 mod costs;
 mod everyday;
 mod evidence;

@@ -18,6 +18,7 @@ use ledger::{
 };
 
 use crate::commands;
+use crate::controls::{self, GrantCounts};
 use crate::evidence::{Chunk, Entry, Fate, Touched};
 use crate::frontier::{Frontier, Standing};
 use crate::hashing::{IdMap, NameHashing};
@@ -197,7 +198,7 @@ pub(crate) fn collect_chunks_with_limit(
         merkle_log: replay.log().clone(),
     };
     let mut policies = replay.policies().map(PolicyEvidenceBuilder::new);
-    let mut transactions = transactions.into_iter();
+    let (mut transactions, mut counts_in_batch) = (transactions.into_iter(), GrantCounts::new());
     let chunk = |(position, range): (usize, Range<usize>)| {
         let (count, precomputed) = (range.len(), precomputed.get(range));
         let mut chunk = collector.build_chunk(
@@ -207,6 +208,12 @@ pub(crate) fn collect_chunks_with_limit(
         );
         if let Some(policies) = &mut policies {
             policies.add_evidence(&mut chunk);
+        }
+        if let Some(known) = replay.state().grant_counts() {
+            let count_of =
+                |flag: &_| counts_in_batch.get(flag).or_else(|| known.get(flag)).copied().unwrap_or_default();
+            chunk.grant_counts = controls::evidence_for(&chunk, count_of);
+            counts_in_batch.extend(controls::counts_after(&chunk));
         }
         let passes_stateless_rules = precomputed.is_some_and(|all| all.iter().all(|it| it.passes_stateless_rules));
         Collected {
@@ -306,6 +313,7 @@ impl ChunkBuilder<'_> {
             change: self.configuration_change.clone(),
             after: self.frontier,
             policies: None,
+            grant_counts: GrantCounts::new(),
             head: ends_batch.then_some(head),
         }
     }

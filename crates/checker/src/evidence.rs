@@ -17,6 +17,7 @@ use ledger::{
     Sequence, TransactionId, merkle,
 };
 
+use crate::controls::GrantCounts;
 use crate::frontier::Frontier;
 use crate::hashing::{IdMap, NameHashing};
 
@@ -176,6 +177,9 @@ pub struct Chunk {
     pub after: Frontier,
     /// The signing policies that the transactions read and write; `None` before protocol 11.
     pub policies: Option<PolicyEvidence>,
+    /// The number of grants before the chunk of each flag that the transactions read or change. Empty before protocol
+    /// 13.
+    pub grant_counts: GrantCounts,
     /// The ledger head after the batch, or `None` unless this is the batch's last chunk.
     pub head: Option<Head>,
 }
@@ -283,6 +287,8 @@ impl<'a> TouchedOutputIndex<'a> {
 /// and continues with the `Option` tag (0 or 1) of its head. This preserves the encoding that older attestations
 /// hashed.
 const POLICY_EVIDENCE_TAG_BYTE: u8 = 2;
+/// The tag byte that precedes a chunk's grant counts, which are likewise omitted if there are none.
+const GRANT_COUNTS_TAG_BYTE: u8 = 3;
 
 impl BorshSerialize for Chunk {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
@@ -299,11 +305,15 @@ impl BorshSerialize for Chunk {
             change,
             after,
             policies,
+            grant_counts,
             head,
         } = self;
         (cluster, group, batch, log_time, before, log, entries, barred, touched, change, after).serialize(writer)?;
         if let Some(policies) = policies {
             (POLICY_EVIDENCE_TAG_BYTE, policies).serialize(writer)?;
+        }
+        if !grant_counts.is_empty() {
+            (GRANT_COUNTS_TAG_BYTE, grant_counts).serialize(writer)?;
         }
         head.serialize(writer)
     }
@@ -313,12 +323,17 @@ impl BorshDeserialize for Chunk {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
         let (cluster, group, batch, log_time, before, log, entries, barred, touched, change, after) =
             BorshDeserialize::deserialize_reader(reader)?;
-        let (policies, head) = match u8::deserialize_reader(reader)? {
-            POLICY_EVIDENCE_TAG_BYTE => {
-                (Some(PolicyEvidence::deserialize_reader(reader)?), Option::deserialize_reader(reader)?)
+        let (mut policies, mut grant_counts, mut tag) = (None, GrantCounts::new(), u8::deserialize_reader(reader)?);
+        if tag == POLICY_EVIDENCE_TAG_BYTE {
+            (policies, tag) = (Some(PolicyEvidence::deserialize_reader(reader)?), u8::deserialize_reader(reader)?);
+        }
+        if tag == GRANT_COUNTS_TAG_BYTE {
+            (grant_counts, tag) = BorshDeserialize::deserialize_reader(reader)?;
+            if grant_counts.is_empty() {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "empty grant counts must be omitted"));
             }
-            tag => (None, Option::deserialize_reader(&mut [tag].as_slice().chain(reader))?),
-        };
+        }
+        let head = Option::deserialize_reader(&mut [tag].as_slice().chain(reader))?;
         Ok(Self {
             cluster,
             group,
@@ -332,6 +347,7 @@ impl BorshDeserialize for Chunk {
             change,
             after,
             policies,
+            grant_counts,
             head,
         })
     }

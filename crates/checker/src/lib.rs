@@ -38,6 +38,7 @@ pub mod verdict;
 pub mod retention;
 mod governed;
 pub mod policies;
+pub mod controls;
 pub mod archive;
 pub mod state;
 pub mod replay;
@@ -53,6 +54,6 @@ pub use verdict::{Counterexample, Finding, Invariant, Verdict};
 
 /// The version of the checker's execution rules and evidence encoding, which is recorded in every attestation.
 ///
-/// Version 2 added the verification of transaction signatures, and version 3 added signing policies. Evidence from
-/// before protocol 11 is still encoded as in version 1.
-pub const CHECKER_VERSION: u16 = 3;
+/// Version 2 added the verification of transaction signatures, version 3 added signing policies, and version 4 added
+/// issuer controls. Evidence without those features keeps its earlier encoding.
+pub const CHECKER_VERSION: u16 = 4;

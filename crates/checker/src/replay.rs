@@ -3,9 +3,9 @@
 //!
 //! The replay scans the transactions once, with a map of the outputs that the chunk touches. For each transaction it
 //! checks, in this sequence: the validity period against log time, the head that the transaction signed, the expiry of
-//! allocations, the inputs, the reference inputs, and whether the terms have already settled. The first failing check
-//! is the reason for the rejection. An atomic group takes effect entirely or not at all: the first member that fails
-//! rolls back the earlier members.
+//! allocations, the inputs, the reference inputs, whether the terms have already settled, and the issuers' controls.
+//! The first failing check is the reason for the rejection. An atomic group takes effect entirely or not at all: the
+//! first member that fails rolls back the earlier members.
 
 mod executor;
 
@@ -29,7 +29,7 @@ use crate::realtime::{self, StampedTransaction};
 use crate::retention::ReplayedHistory;
 use crate::state::{HistoryCoverage, LocatedOutput, OutputStatus, ReplayState, Snapshot, SnapshotFault};
 use crate::verdict::{Counterexample, Finding, Invariant};
-use crate::{governed, rules, signatures};
+use crate::{controls, governed, rules, signatures};
 
 use executor::ChunkExecutor;
 
@@ -298,6 +298,9 @@ impl Replay {
         let real_time = real_time.map_err(Finding::Refuted)?;
         self.check_transactions_admissible(chunk, collected.is_some_and(|collected| collected.passes_stateless_rules))?;
         self.check_policies(chunk)?;
+        if self.state.history_coverage() != HistoryCoverage::AssumedFromEvidence {
+            controls::check_evidence(chunk, self.state.grant_counts())?;
+        }
         let located_outputs = self.state.locate_outputs(&chunk.touched);
         self.check_prior_states(chunk, &located_outputs, &positions, log_after.is_some())?;
         if chunk.entries.iter().any(executor::is_command) {

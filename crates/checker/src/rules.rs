@@ -14,7 +14,7 @@ use ledger::{
 };
 
 use crate::counts::{check_count, to_u16, to_u64};
-use crate::{commands, notes, policies, signatures};
+use crate::{commands, controls, notes, policies, signatures};
 
 /// The ledger identity, limits and log time against which a transaction is validated.
 #[derive(Debug, Clone, Copy)]
@@ -123,8 +123,9 @@ fn validate_movements(received: &ReceivedTransaction, movements: &Movements, lim
     check_no_duplicates(movements)?;
     let has_signed = |party: &Party| signers.binary_search(party).is_ok();
     let terms_by_id = TermsById::from_movements(movements, received.terms_ids())?;
+    let is_forced = controls::is_forced(&received.transaction().body, movements);
     for (position, input) in inputs.iter().enumerate() {
-        validate_input(input, to_u16(position), &terms_by_id, &has_signed)?;
+        validate_input(input, to_u16(position), &terms_by_id, &|party| is_forced || has_signed(party))?;
     }
     for (position, reference) in references.iter().enumerate() {
         if !matches!(reference.contract, Contract::Grant(_)) {

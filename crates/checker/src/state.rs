@@ -17,6 +17,7 @@ use ledger::{AssetType, Contract, Hash, Intent, Origin, OutputId, Party, Sequenc
 use crate::archive::{ArchiveHandle, Fact, FactKey};
 use crate::commands::SelectablePosition;
 use crate::contracts::{ContractSlot, ContractStore};
+use crate::controls::{GrantCounts, count_grant};
 use crate::evidence::{Chunk, Fate, Touched};
 use crate::frontier::Frontier;
 use crate::hashing::{IdMap, NameHashing};
@@ -137,6 +138,8 @@ pub(crate) struct ReplayState {
     protocol: Protocol,
     /// The signing policies of all parties. The table is empty before protocol 11, and is never pruned or archived.
     policies: ReplayedPolicies,
+    /// The flags of issuer controls that are set. They are derived from the unspent outputs.
+    grant_counts: GrantCounts,
     /// The archive for older history. If `None`, all retained history stays in memory.
     pub(crate) archive: Option<ArchiveHandle>,
 }
@@ -161,6 +164,7 @@ impl ReplayState {
             position_index: None,
             protocol: Protocol::FIRST,
             policies: ReplayedPolicies::default(),
+            grant_counts: GrantCounts::new(),
             archive: None,
         }
     }
@@ -188,6 +192,7 @@ impl ReplayState {
         for (origin, contract, _) in &snapshot.live {
             let id = origin.output_id(contract);
             digest.insert(&id);
+            count_grant(&mut state.grant_counts, contract, false, true);
             let slot = state.contracts.insert(contract);
             state.restore_output(origin, OutputRow { id, state: StoredOutputState::Unspent(slot) })?;
         }
@@ -331,6 +336,11 @@ impl ReplayState {
     /// Returns all parties' signing policies, or `None` if the active protocol version does not support policies.
     pub(crate) fn policies(&self) -> Option<&ReplayedPolicies> {
         (self.protocol >= Protocol::POLICIES).then_some(&self.policies)
+    }
+
+    /// Returns the flags that are set, or `None` if the active protocol version has no issuer controls.
+    pub(crate) fn grant_counts(&self) -> Option<&GrantCounts> {
+        (self.protocol >= Protocol::CONTROLS).then_some(&self.grant_counts)
     }
 
     /// Sets the protocol version under which later batches are replayed.
@@ -630,6 +640,7 @@ impl ReplayState {
         if let Some(StoredOutputState::Unspent(slot)) = before {
             self.contracts.remove(slot);
         }
+        count_grant(&mut self.grant_counts, &output.contract, output.before.is_live(), output.after.is_live());
         if let (Some(holdings), Some(held)) = (&mut self.position_index, selectable_position(output)) {
             if output.after.is_live() { holdings.add(held) } else { holdings.remove(&held) }
         }

@@ -80,6 +80,12 @@ injected_bugs! {
     TermsSettleAgain;
     /// A reference (idempotency key) that was used in an earlier batch can be used again.
     ReferenceUsedAgain;
+    /// A frozen holder can still pay and receive.
+    FreezeIgnored;
+    /// An issuer can force a transfer without its controller.
+    ForceWithoutController;
+    /// After a restore, controlled assets move before their controller has reconciled its flags.
+    RestoreUndoesFreeze;
     /// A used reference is pruned together with its batch, so it can be used again.
     ReferencePrunedWithHistory;
     /// When a transaction of an atomic group is rejected, the group's earlier transactions stay committed.

@@ -6,7 +6,6 @@ use ledger::head::HeadSignature;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Head, OutcomeRecord, RecordedOutcome, Rejection, SignedHead};
 use proto::convert::{Answer, Decision, SubmissionResult, TransactionStatus};
-use proto::problem::find_catalogue_entry;
 use rest::ProblemDetails;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -89,8 +88,7 @@ pub struct RejectionView {
 
 impl From<&Rejection> for RejectionView {
     fn from(reason: &Rejection) -> Self {
-        let (meaning, advice) =
-            find_catalogue_entry(reason.code()).map(|entry| (entry.meaning, entry.advice)).unwrap_or_default();
+        let (meaning, advice) = reason.receipt_wording();
         Self {
             code: reason.code(),
             name: reason.name(),

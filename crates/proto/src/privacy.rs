@@ -49,14 +49,20 @@ impl CredentialRefusal {
 }
 
 /// Creates the error that reports a blocked party. A party is blocked if restoring the ledger from a backup undid a
-/// change of its keys.
+/// change of its keys, or if it is an issuer with controls.
 #[must_use]
 pub fn blocked_party_problem(party: &Party) -> Problem {
-    let message = format!(
-        "{} is blocked, because a restore undid a change of its keys. Ask an operator to run `seriatim admin reapply`. A \
-         recovery must first wait for its delay again",
-        party.address()
-    );
+    let address = party.address();
+    let message = match ledger::controls::ControlledIssuer::of(party) {
+        Some(_) => format!(
+            "the issuer {address} and its assets are blocked, because a restore may have undone a freeze. Its \
+             controller must check its lists, and an operator must then run `seriatim admin resume --unblock {address}`"
+        ),
+        None => format!(
+            "{address} is blocked, because a restore undid a change of its keys. Ask an operator to run `seriatim \
+             admin reapply`. A recovery must first wait for its delay again"
+        ),
+    };
     Problem {
         resource: Some((BLOCKED_PARTY_RESOURCE_KIND.to_owned(), party.to_string())),
         ..Problem::new(ProblemKind::Forbidden, message)

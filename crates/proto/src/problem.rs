@@ -14,7 +14,8 @@ pub use wallet::codes;
 
 use std::time::Duration;
 
-use ledger::rejection;
+use ledger::controls::RestrictionNotice;
+use ledger::{Rejection, rejection};
 use tonic::Code;
 
 use crate::wire;
@@ -124,7 +125,7 @@ problems! {
     307 BadRequest (Never, None, InvalidArgument, 400) => "Correct the listed fields.";
     /// The requested history has been pruned, or lies beyond the end of the log.
     308 PositionUnavailable (Never, None, OutOfRange, 410) => "Start from the earliest batch given in the error, or reread the holdings and subscribe from their head. \
-         `seriatim backups find` gets the receipt or proof of a pruned transaction from the archive.";
+         `seriatim backup find` gets the receipt or proof of a pruned transaction from the archive.";
     /// The node did not catch up with the requested state in time.
     309 StaleRead (Elsewhere, None, Unavailable, 503) => "Query another node, increase the timeout, or use a weaker consistency level.";
     /// The requested change would endanger the cluster.
@@ -389,6 +390,31 @@ pub fn catalogue() -> impl Iterator<Item = CatalogueEntry> {
 #[must_use]
 pub fn find_catalogue_entry(code: u16) -> Option<CatalogueEntry> {
     catalogue().find(|entry| entry.code == code)
+}
+
+/// Returns the entry that explains a rejection to a user. It differs from the catalogue's if an issuer's controls
+/// caused the rejection. Receipts always have the catalogue's.
+#[doc(hidden)]
+#[must_use]
+pub fn explain_rejection(rejection: &Rejection) -> Option<CatalogueEntry> {
+    RestrictionNotice::of(rejection).map_or_else(|| find_catalogue_entry(rejection.code()), |_| restriction_entry())
+}
+
+/// Returns the entry for a rejection that an issuer's controls caused. It shares its code with another entry.
+#[doc(hidden)]
+#[must_use]
+pub fn restriction_entry() -> Option<CatalogueEntry> {
+    let (name, meaning, advice) = (RestrictionNotice::NAME, RestrictionNotice::MEANING, RestrictionNotice::ADVICE);
+    Some(CatalogueEntry { name, meaning, advice, ..find_catalogue_entry(RestrictionNotice::CODE)? })
+}
+
+/// Returns the other meaning of an entry's code, if it has one.
+#[doc(hidden)]
+#[must_use]
+pub fn second_meaning(entry: &CatalogueEntry) -> Option<String> {
+    let CatalogueEntry { name, meaning, advice, .. } =
+        restriction_entry().filter(|other| other.code == entry.code && other.name != entry.name)?;
+    Some(format!("In a receipt, or under the name {name}, this code means that {meaning}. {advice}"))
 }
 
 impl CatalogueEntry {

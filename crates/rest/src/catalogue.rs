@@ -26,6 +26,9 @@ pub struct CatalogueView {
     name: &'static str,
     /// Whether a retry can help: `never`, `later` or `elsewhere`.
     retry: &'static str,
+    /// What the code means under another name, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    second_meaning: Option<String>,
 }
 
 impl From<&CatalogueEntry> for CatalogueView {
@@ -33,7 +36,18 @@ impl From<&CatalogueEntry> for CatalogueView {
         let CatalogueEntry { code, name, meaning, advice, family, retry, effect, grpc_code: grpc, http_status: http } =
             *entry;
         let (family, retry, effect) = (family_name(family), retry_name(retry), effect_name(effect));
-        Self { code, name, meaning, advice, family, retry, effect, grpc: format!("{grpc:?}"), http }
+        Self {
+            code,
+            name,
+            meaning,
+            advice,
+            family,
+            retry,
+            effect,
+            grpc: format!("{grpc:?}"),
+            http,
+            second_meaning: proto::problem::second_meaning(entry),
+        }
     }
 }
 

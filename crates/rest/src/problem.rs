@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use ledger::Rejection;
-use proto::problem::{ERROR_LIST_BYTES_MAX, Effect, Retry, find_catalogue_entry, shorten_message};
+use proto::problem::{ERROR_LIST_BYTES_MAX, Effect, Retry, explain_rejection, find_catalogue_entry, shorten_message};
 use proto::{Problem, ProblemKind};
 use seams::saturating;
 use serde::Serialize;
@@ -142,7 +142,11 @@ impl From<&Problem> for ProblemDetails {
 impl From<&Rejection> for ProblemDetails {
     fn from(rejection: &Rejection) -> Self {
         let evidence = rejection.evidence().into_iter().map(|(field, value)| (field.to_owned(), value)).collect();
-        Self { evidence: Some(evidence), ..Self::from_code(rejection.code(), rejection.to_string()) }
+        let details = Self::from_code(rejection.code(), rejection.to_string());
+        match explain_rejection(rejection).filter(|entry| entry.name != details.name) {
+            Some(entry) => Self { name: entry.name, title: entry.meaning, advice: entry.advice, ..details },
+            None => Self { evidence: Some(evidence), ..details },
+        }
     }
 }
 

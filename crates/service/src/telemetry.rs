@@ -21,6 +21,7 @@ use crate::settings::LogFormat;
 use queue::LogQueue;
 
 pub use spans::{SpanMetrics, init_traces, shut_down_traces, span_metrics};
+pub use targets::unknown_target_warning;
 
 /// The default log filter. It quietens the network crates, which would flood the log, and suppresses three kinds of
 /// Openraft message:
@@ -215,6 +216,14 @@ mod tests {
             assert!(directives(former).contains(&current.to_owned()), "{former}: {:?}", directives(former));
         }
         assert_eq!(directives("error,node::machinery=debug"), ["node::machinery=debug", "error"]);
+    }
+
+    #[test]
+    fn an_unknown_target_is_noticed() {
+        assert!(unknown_target_warning("info, nodes::gateway=debug").is_some_and(|it| it.contains("`nodes`")));
+        for valid in ["debug", "node::gateway=debug", "attester=trace,h2=off", "[span]=debug", LOG_FILTER_DEFAULT] {
+            assert_eq!(unknown_target_warning(valid), None, "{valid}");
+        }
     }
 
     #[test]

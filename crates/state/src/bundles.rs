@@ -167,6 +167,9 @@ impl MemoryState {
         let head = *self.core_metadata.commitments.head();
         self.core_metadata.unspent_count = unspent_count_after(self.core_metadata.unspent_count, &effects);
         self.current_overlay.add_effects(self.flushed_overlay.as_ref().map(|flushed| &*flushed.changes), &effects);
+        if !self.policy_index.controlled_issuers.is_empty() {
+            self.holders.apply_batch(&effects);
+        }
         self.current_overlay.add_settled_terms(head.batch, &effects.settled);
         self.current_overlay.refunds.extend(effects.refunds.iter().copied());
         self.current_overlay.asset_first_uses.add_effects(&effects);

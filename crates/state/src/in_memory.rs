@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ledger::apply::PolicyView;
+use ledger::controls::Flag;
 use ledger::policy::{PolicyState, RecoveryClock};
 use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
 use ledger::{AssetType, Hash, LogTime, Origin, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
@@ -70,5 +71,9 @@ impl LedgerView for InMemoryView<'_> {
 
     fn positions(&self, _owner: &Party, _asset: &AssetType, _limit: usize) -> Result<Vec<LiveOutput>, ViewFault> {
         disk_read_needed()
+    }
+
+    fn grant_count(&self, flag: &Flag) -> Result<i128, ViewFault> {
+        self.0.grant_count(flag)
     }
 }

@@ -25,6 +25,7 @@ mod first_use;
 mod flush;
 mod governance;
 mod history;
+mod holders;
 mod restore_hold;
 mod import;
 mod in_memory;
@@ -59,6 +60,7 @@ use ledger::apply::{AdmissionFault, BatchEffects, MemberResult, PolicyRefusal};
 use ledger::batch::BatchFault;
 use ledger::check::LedgerIdentity;
 use ledger::commitments::Commitments;
+use ledger::controls::HolderIndex;
 use ledger::entry::{Configuration, ConfigurationChange, LogEntry, LogPayload};
 use ledger::governance::RestorePoint;
 use ledger::history::{KeptHistory, Mark};
@@ -88,6 +90,7 @@ pub use export::{ChunkLengthAndHash, ExportChunkList, StateExport, StateHashes, 
 pub use governance::CHANGES_PER_PAGE_MAX as SIGNED_CHANGES_MAX;
 use governance::{ChangeSource, Governance};
 pub use history::{HoldingsCursor, HoldingsPage, LogConsistencyProof};
+pub use holders::HOLDERS_LAG_TRANSACTIONS_MAX;
 pub use import::StateImport;
 pub use key_filter::FILTER_BYTES_DEFAULT;
 use key_filter::KeyBloomFilter;
@@ -334,6 +337,7 @@ struct MemoryState {
     /// A Bloom filter of the ids in the store's `Transactions` table.
     transactions_bloom_filter: Arc<KeyBloomFilter>,
     policy_index: PolicyIndex,
+    holders: HolderIndex,
     /// A version token for the in-memory layers of changes, used to detect stale cached reads. It is compared by
     /// pointer, and replaced whenever a layer is dropped from memory.
     overlay_version: Arc<()>,
@@ -343,11 +347,11 @@ impl MemoryState {
     /// Builds the in-memory state, with no unflushed changes, from a store and its ledger metadata `core`.
     fn load(kv: &dyn KvStore, core: CoreMetadata) -> Result<Self, StateFault> {
         let stored_ids = Arc::new(KeyBloomFilter::open(kv)?);
+        let policy_index =
+            policies::load_policy_index(&|prefix, from, limit| kv.scan(Table::Meta, prefix, from, limit), &core)?;
         Ok(Self {
-            policy_index: policies::load_policy_index(
-                &|prefix, from, limit| kv.scan(Table::Meta, prefix, from, limit),
-                &core,
-            )?,
+            holders: holders::load_index(kv, &policy_index.controlled_issuers)?,
+            policy_index,
             current_overlay: Overlay::new(&core.retained_history),
             core_metadata: core,
             frozen_changes: None,

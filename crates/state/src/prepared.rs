@@ -9,6 +9,7 @@ use bytes::Bytes;
 use foldhash::{HashMap, HashSet};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::apply::DecodedBundle;
+use ledger::controls::Flag;
 use ledger::entry::{Configuration, LogEntry, LogPayload};
 use ledger::parallel::Parallel;
 use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
@@ -209,5 +210,9 @@ impl LedgerView for PrefetchedView<'_> {
 
     fn positions(&self, owner: &Party, asset: &AssetType, limit: usize) -> Result<Vec<LiveOutput>, ViewFault> {
         self.view.positions(owner, asset, limit)
+    }
+
+    fn grant_count(&self, flag: &Flag) -> Result<i128, ViewFault> {
+        self.view.grant_count(flag)
     }
 }

@@ -1,5 +1,5 @@
 //! The restore hold, which blocks parties after a restore from a backup. The hold is needed because an older backup can
-//! make revoked signing keys valid again.
+//! make revoked signing keys valid again, and can undo a freeze.
 //!
 //! Updates to the restore hold are replicated through the Raft log, but create no batch. Gateways and the leader
 //! enforce the hold.
@@ -14,10 +14,11 @@ use std::sync::Arc;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use injected_bugs::{InjectedBug, is_injected};
+use ledger::controls::{ControlledIssuer, issuers_of_moved_assets};
 use ledger::identifier::append_canonical_bytes;
-use ledger::policy::PolicyChange;
+use ledger::policy::{PolicyAction, PolicyChange};
 use ledger::protocol::Protocol;
-use ledger::{Hash, Party, Sequence};
+use ledger::{ClusterId, Hash, Intent, Party, Sequence};
 
 use super::{AppliedEntry, CoreMetadata, EntryResult, LedgerState, StateFault};
 
@@ -48,6 +49,19 @@ impl RestoreHold {
     #[must_use]
     pub fn blocks_party(&self, party: &Party) -> bool {
         self.blocks_all_parties || self.awaited_changes_by_blocked_party.contains_key(party)
+    }
+
+    /// Returns a blocked issuer whose controlled assets a transaction would move, if there is one.
+    #[must_use]
+    pub fn blocked_issuer(&self, intent: &Intent) -> Option<Party> {
+        issuers_of_moved_assets(intent).find(|issuer| self.blocks_party(issuer))
+    }
+
+    /// Returns a policy change that can never commit. A party that awaits it stays blocked until an operator unblocks
+    /// it.
+    #[must_use]
+    pub const fn impossible_change(cluster: ClusterId, party: Party) -> PolicyChange {
+        PolicyChange::new(cluster, party, None, PolicyAction::Veto { attempt: 0 })
     }
 
     /// Returns whether this signing policy change must commit before its party is unblocked.
@@ -119,8 +133,8 @@ impl LedgerState {
     }
 
     /// Closes a restored ledger to all parties. In addition, the party of each signing policy change in `lost_changes`
-    /// stays blocked until that change has committed again. [`Self::assign_new_incarnation`] makes these restrictions
-    /// durable.
+    /// stays blocked until that change has committed again, and every controlled issuer until an operator unblocks it.
+    /// [`Self::assign_new_incarnation`] makes these restrictions durable.
     pub fn begin_restore_hold<'a>(
         &self,
         lost_changes: impl IntoIterator<Item = &'a PolicyChange>,
@@ -138,10 +152,16 @@ impl LedgerState {
         });
         self.write_lock_memory_state().core_metadata.restore_hold =
             Some(Arc::new(RestoreHold { blocks_all_parties: true, ..hold }));
+        let mut issuers = self.read_lock_memory_state().policy_index.controlled_issuers.clone();
         for change in lost_changes {
+            issuers.extend(ControlledIssuer::of_either_role(&change.party).map(ControlledIssuer::party));
             if !self.has_committed(change)? {
                 self.write_lock_memory_state().core_metadata.block_party_until_committed(change);
             }
+        }
+        for issuer in issuers.into_iter().filter(|_| !is_injected(InjectedBug::RestoreUndoesFreeze)) {
+            let change = RestoreHold::impossible_change(head.cluster, issuer);
+            self.write_lock_memory_state().core_metadata.block_party_until_committed(&change);
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ use borsh::BorshDeserialize;
 use bytes::Bytes;
 use foldhash::HashMap;
 use ledger::check::LedgerIdentity;
+use ledger::controls::Flag;
 use ledger::digest::UnspentDigest;
 use ledger::effects::Refund;
 use ledger::history::Mark;
@@ -662,6 +663,10 @@ impl LedgerView for StateView<'_> {
             output.ok_or_else(|| to_view_fault(StateFault::UnreadableRow("owners (void)")))
         };
         keys.iter().map(output).collect()
+    }
+
+    fn grant_count(&self, flag: &Flag) -> Result<i128, ViewFault> {
+        Ok(self.memory.holders.grant_count(flag))
     }
 }
 

@@ -102,8 +102,8 @@ pub use settle::settler::{PendingInstruction, Settler};
 pub use settle::signing::{ExternalSigning, PolicySignature, PreparedInstruction};
 pub use settle::strategies::ContentionStrategySettings;
 pub use trades::{
-    AmbiguityQuestion, AmbiguityQuestions, DateOrder, DecimalMark, FieldMappingReport, InterpretationChoice,
-    LineStatus, workbook_limits,
+    AmbiguityQuestion, AmbiguityQuestions, CsvCell, CsvWriter, DateOrder, DecimalMark, FieldMappingReport,
+    InterpretationChoice, LineStatus, read_plain_table, workbook_limits,
 };
 
 /// The file name of the database of queued instructions, within the data directory.

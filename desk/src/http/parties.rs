@@ -134,6 +134,10 @@ pub(super) struct BalanceView {
     asset: String,
     free_minor_units: String,
     locked_minor_units: String,
+    /// Why the party cannot move the asset now: `frozen` or `paused` by the issuer, or `not_allowed` on its allow list.
+    /// Absent if it can, and for past balances.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restriction: Option<&'static str>,
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -159,6 +163,7 @@ pub(super) async fn get_balances(
     let party = desk.engine.names().resolve_party("party", &party)?;
     principal.token.check_may_see(&party)?;
     desk.engine.names().check_readable(&party)?;
+    let is_current = query.at.is_none();
     let sums: Vec<(_, MinorUnits, MinorUnits)> =
         match query.at.map(|text| parse_period_end(&desk, "at", &text)).transpose()? {
             Some(at) => {
@@ -178,7 +183,9 @@ pub(super) async fn get_balances(
     let decimals = desk.engine.assets().decimals(assets).await?;
     let mut balances = Vec::new();
     for (asset, free, locked) in sums {
+        let restriction = if is_current { desk.engine.client().restriction(&asset, party).await? } else { None };
         balances.push(BalanceView {
+            restriction: restriction.map(ledger::controls::Restriction::name),
             free: desk.engine.assets().amount_text_with_decimals(decimals.for_asset(&asset), &asset, free),
             locked: desk.engine.assets().amount_text_with_decimals(decimals.for_asset(&asset), &asset, locked),
             asset: asset.to_string(),

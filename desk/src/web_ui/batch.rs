@@ -230,7 +230,7 @@ fn render_table(desk: &Desk, records: &[OutcomeRecord], transactions: &[Received
                         td {
                             @match &record.outcome {
                                 RecordedOutcome::Committed { .. } => span .badge.settled { "committed" },
-                                RecordedOutcome::Rejected(reason) => span .badge.rejected title=(reason) { (reason.code()) " " (reason.name()) },
+                                RecordedOutcome::Rejected(reason) => span .badge.rejected title=(reason) { (reason.code()) " " (ledger::controls::RestrictionNotice::name_of(reason)) },
                             }
                             @if let Some(winner) = conflict_winner_id(&record.outcome) { " lost to " (short_id(winner)) }
                         }

@@ -136,6 +136,7 @@ pub(super) fn legs_markup(desk: &Desk, decimals: &AssetDecimals, record: &Settle
                         }
                     }
                     " " (amount)
+                    @if record.is_forced() { " " span .hint { "forced by the issuer" } }
                 }
             }
             @if legs.len() > legs_max { li .hint { "and " (pluralise(legs.len() - legs_max, "more leg", "more legs")) } }

@@ -77,6 +77,8 @@ fn add_rows(desk: &Desk, decimals: &AssetDecimals, table: &mut CsvWriter, record
     let kind = kinds.into_iter().find(|(event, _)| *event == record.event_kind).map_or("swap", |(_, kind)| kind);
     let kind = if record.is_redemption() {
         "redemption"
+    } else if record.is_forced() {
+        "forced"
     } else if record.is_hold() {
         "payment"
     } else {

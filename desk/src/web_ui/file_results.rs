@@ -173,7 +173,9 @@ fn status_class(status: &str) -> &str {
 
 /// Renders an error's code and name as a link to its documentation.
 pub(super) fn error_link(problem: &PastProblem) -> Markup {
-    html! { a href={ "/v1/errors/" (problem.code) } { (problem.code) " " (problem.name) } }
+    // The catalogue lists a restriction's code under another name.
+    let is_listed = problem.name != ledger::controls::RestrictionNotice::NAME;
+    html! { a href=[is_listed.then(|| format!("/v1/errors/{}", problem.code))] { (problem.code) " " (problem.name) } }
 }
 
 /// Renders an RFC 3339 timestamp to the second.

@@ -1,6 +1,6 @@
 //! Renders the free and locked balances of the desk's parties, with the expiry of each lock.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use desk_engine::{CachedBalances, Visibility};
@@ -61,6 +61,11 @@ async fn render_party_balances(desk: &Arc<Desk>, party: &Party) -> Result<Markup
     let shown_assets: BTreeSet<_> = shown_assets.into_iter().take(ASSETS_MAX).collect();
     let decimals = desk.engine.assets().decimals(shown_assets.clone()).await?;
     let now = desk.engine.client().now();
+    let read_restriction = |asset| async move {
+        Ok::<_, Problem>(Some(asset).zip(desk.engine.client().restriction(asset, *party).await?))
+    };
+    let restrictions: BTreeMap<_, _> =
+        try_join_all(shown_assets.iter().map(read_restriction)).await?.into_iter().flatten().collect();
     Ok(html! {
         .holder {
             h3 { (party_markup(desk, party)) }
@@ -68,6 +73,7 @@ async fn render_party_balances(desk: &Arc<Desk>, party: &Party) -> Result<Markup
                 @for (asset, balance) in assets.iter().filter(|(asset, _)| shown_assets.contains(*asset)) {
                     li {
                         (amount_markup(desk, &decimals, asset, balance.free))
+                        @if let Some(restriction) = restrictions.get(asset) { span .locked { (restriction) } }
                         @if let Some((first, last)) = balance.lock_expiry_range {
                             span .locked {
                                 (amount_markup(desk, &decimals, asset, balance.locked)) " locked" br; "until " (time_markup(first, now))

@@ -205,6 +205,7 @@ fn describe_movement(desk: &Desk, movement: &Movement) -> Markup {
     let direction = if movement.change.total() < MinorUnits::ZERO { " to " } else { " from " };
     let (label, link) = match movement.kind {
         MovementKind::Payment => ("Payment", direction),
+        MovementKind::Forced => ("Transfer forced by the issuer", direction),
         MovementKind::Issue => ("Issue", direction),
         MovementKind::Swap => ("Swap", " with "),
         MovementKind::Lock => ("Locked", " for "),

@@ -4,6 +4,7 @@
 mod fixture;
 
 mod scoped_tokens;
+mod controls;
 mod dry_run;
 mod amounts;
 mod files;

@@ -15,7 +15,7 @@ use crate::web_ui_review::fetch_screen;
 /// Parties that start with no funds.
 const FIRMS: [&str; 4] = ["carol", "dave", "erin", "frank"];
 
-async fn add_firms(desk: &TestDesk) {
+pub(crate) async fn add_firms(desk: &TestDesk) {
     for name in FIRMS {
         desk.post_ok("parties", json!({ "name": name })).await;
     }
@@ -26,7 +26,7 @@ async fn issue_to(desk: &TestDesk, reference: &str, party: &str, amount: &str) {
     desk.settle(with_fields(&payment(reference, issuer, party, amount), json!({ "action": "issue" }))).await;
 }
 
-fn payment(reference: &str, from: &str, to: &str, amount: &str) -> Value {
+pub(crate) fn payment(reference: &str, from: &str, to: &str, amount: &str) -> Value {
     with_fields(&pay(reference, amount), json!({ "party": from, "counterparty": to }))
 }
 
@@ -36,14 +36,14 @@ fn purchase(reference: &str, buyer: &str, seller: &str, cash: &str, bonds: &str)
 }
 
 /// Builds a payment cycle from Carol to Dave to Erin to Carol, with the references `NAME-1` to `NAME-3`.
-fn payment_cycle(name: &str, amounts: [&str; 3]) -> Value {
+pub(crate) fn payment_cycle(name: &str, amounts: [&str; 3]) -> Value {
     (0..3)
         .map(|index| payment(&format!("{name}-{}", index + 1), FIRMS[index], FIRMS[(index + 1) % 3], amounts[index]))
         .collect()
 }
 
 /// Waits until the instructions have settled, and checks that they were netted in one transaction.
-async fn wait_until_netted(desk: &TestDesk, references: &[&str]) {
+pub(crate) async fn wait_until_netted(desk: &TestDesk, references: &[&str]) {
     let mut transactions = BTreeSet::new();
     for reference in references {
         let queued = desk.wait_for_state(reference, "settled").await;

@@ -20,7 +20,7 @@ use crate::web_ui::{body_text, request_ui, session_cookie};
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Fetches a statement and checks that each opening balance plus its movements equals the closing balance.
-async fn statement(desk: &TestDesk, party: &str, query: &str) -> Value {
+pub(crate) async fn statement(desk: &TestDesk, party: &str, query: &str) -> Value {
     let statement = desk.get(&format!("parties/{party}/statement?{query}")).await;
     assert!(statement.get("code").is_none(), "{statement}");
     for part in ["minor_units", "free_minor_units", "locked_minor_units"] {

@@ -54,6 +54,6 @@ pub use review::{AmbiguityQuestions, FileLines, ReviewFault, ReviewedTradeFile, 
 pub use statement::{
     FormattedAccount, FormattedBalance, FormattedLedgerHead, FormattedMovement, FormattedStatement, StatementPage,
 };
-pub use table::ColumnMeaning;
+pub use table::{ColumnMeaning, read_plain_table};
 pub use workbook::{Workbook, WorkbookLimit, is_workbook, unpack, workbook_limits};
 pub use xlsx_writer::XLSX_MEDIA_TYPE;

@@ -24,10 +24,12 @@ mod ambiguity;
 mod audit;
 mod examine;
 mod results;
+mod plain;
 
 pub use columns::ColumnMeaning;
 pub(crate) use examine::{normalised_headings, review_csv, review_workbook};
 pub(crate) use layout::TableLayout;
+pub use plain::read_plain_table;
 pub(crate) use results::escape_formulas;
 pub(crate) use rows::TableReader;
 pub(crate) use status::is_blocking_remark;

@@ -88,8 +88,14 @@ struct OutdatedValidator(ValidatorService);
 impl Service for OutdatedValidator {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let unknown_version = Bytes::from_static(&[u8::MAX]);
-        self.0
-            .handle(method, if ValidateRequest::decode(&body).unwrap().uses_policies { unknown_version } else { body })
+        self.0.handle(
+            method,
+            if ValidateRequest::decode(&body).unwrap().format > validator::BundleFormat::Plain {
+                unknown_version
+            } else {
+                body
+            },
+        )
     }
 
     fn accept(&self, _: Method, _: Duplex) {}

@@ -17,6 +17,7 @@ pub mod support;
 pub mod scenario;
 pub mod history;
 pub mod edges;
+pub mod controls;
 pub mod model;
 pub mod mutations;
 pub mod fixture;

@@ -285,6 +285,11 @@ impl Model {
             return Err(Rejection::NoteRepeated { note, winner });
         }
         change.settled_terms.extend(notes.map(|(key, _)| key));
+        if self.protocol >= Protocol::CONTROLS {
+            crate::controls::check_restrictions(body, |grant| {
+                self.unspent_outputs.values().any(|it| it.contract == grant)
+            })?;
+        }
         Ok(change)
     }
 

@@ -116,6 +116,10 @@ impl LedgerView for InMemoryLedgerState {
         };
         Ok(self.unspent_outputs.values().filter(is_match).take(limit).copied().collect())
     }
+
+    fn grant_count(&self, flag: &ledger::controls::Flag) -> Result<i128, ViewFault> {
+        Ok(self.unspent_outputs.values().map(|output| i128::from(output.contract == flag.grant())).sum())
+    }
 }
 
 /// An in-memory test ledger with one validator.
@@ -178,6 +182,9 @@ impl TestLedger {
         let decoded = DecodedBundle::decode(&admitted, &Serial, self.protocol);
         let (effects, changes) =
             apply_bundle_with_policies(&self.state, policies, &Serial, &self.context(log_time), &decoded).unwrap();
+        let in_parallel =
+            apply_bundle_with_policies(&self.state, policies, &ShuffledExecutor, &self.context(log_time), &decoded);
+        assert_eq!(in_parallel.unwrap().0, effects, "the number of threads changes no outcome");
         policies.apply_batch(log_time, &changes.records);
         self.apply_effects(&effects, log_time);
         BatchRecord::of_bundle(*self.commitments.head(), certified.bundle.clone(), effects).0

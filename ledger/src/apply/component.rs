@@ -14,8 +14,9 @@ use crate::transaction::Intent;
 /// Transactions conflict if one creates or consumes an output that another uses, or settles terms that another proposes
 /// or settles. Transactions that only reference the same grant do not conflict.
 ///
-/// A batch with a command is a single component, because a command's inputs are not known in advance. A duplicate
-/// transaction may merge components unnecessarily, which changes no outcome.
+/// A batch with a command is a single component, because a command's inputs are not known in advance. So is a batch
+/// that changes a flag, which is rare. A duplicate transaction may merge components unnecessarily, which changes no
+/// outcome.
 pub(super) fn conflict_components(
     members: &[Option<Box<DecodedTransaction>>],
     layout: &BundleLayout,
@@ -24,8 +25,9 @@ pub(super) fn conflict_components(
     if is_injected(InjectedBug::OutputConflictsIgnored) {
         return (0..submissions.len()).map(|index| vec![index]).collect();
     }
-    if members.iter().flatten().any(|member| matches!(member.transaction.transaction().body.intent, Intent::Command(_)))
-    {
+    let is_command =
+        |member: &DecodedTransaction| matches!(member.transaction.transaction().body.intent, Intent::Command(_));
+    if members.iter().flatten().any(|member| member.changes_flags || is_command(member)) {
         return vec![(0..submissions.len()).collect()];
     }
     let effects_of = |index: usize| {

@@ -5,6 +5,7 @@ use std::ops::Range;
 use super::{AdmittedBundle, component};
 use crate::bundle::BundleLayout;
 use crate::check::group_is_complete;
+use crate::controls::{ControlledIssuer, FlagCheck, changes_flags, flag_checks};
 use crate::effects::Effects;
 use crate::identifier::{NoteId, OutputId, Party, TermsId};
 use crate::parallel::{self, Parallel};
@@ -26,6 +27,8 @@ pub struct DecodedBundle {
 pub(super) struct DecodedTransaction {
     pub(super) transaction: ReceivedTransaction,
     pub(super) effects: Effects,
+    pub(super) flag_checks: Vec<FlagCheck>,
+    pub(super) changes_flags: bool,
 }
 
 impl DecodedBundle {
@@ -33,8 +36,11 @@ impl DecodedBundle {
     #[must_use]
     pub fn decode(bundle: &AdmittedBundle<'_>, threads: &dyn Parallel, protocol: Protocol) -> Self {
         let with_effects = |received: ReceivedTransaction| {
+            let body = &received.transaction().body;
             Some(Box::new(DecodedTransaction {
-                effects: Effects::of(&received.id(), &received.transaction().body),
+                effects: Effects::of(&received.id(), body),
+                flag_checks: if protocol >= Protocol::CONTROLS { flag_checks(body) } else { Vec::new() },
+                changes_flags: changes_flags(&body.intent),
                 transaction: received,
             }))
         };
@@ -107,7 +113,10 @@ fn decode_valid_submission(
         }
         let range = bundle.layout.members().get(member)?.clone();
         let received = ReceivedTransaction::decode(bundle.bytes.get(range)?).ok()?;
-        (protocol >= received.protocol()).then_some(received)
+        let needs_controls =
+            || received.policy_change().and_then(|it| ControlledIssuer::of_either_role(&it.change.party));
+        (protocol >= received.protocol() && (protocol >= Protocol::CONTROLS || needs_controls().is_none()))
+            .then_some(received)
     };
     let received: Vec<_> = members.clone().map(decode).collect::<Option<_>>()?;
     group_is_complete(&received).then_some(received)

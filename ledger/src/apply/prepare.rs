@@ -5,6 +5,7 @@ use injected_bugs::{InjectedBug, is_injected};
 
 use crate::bundle::Submission;
 use crate::contract::Contract;
+use crate::controls::FlagCheck;
 use crate::effects::Effects;
 use crate::id_map::{IdHasherBuilder, IdMap};
 use crate::identifier::{TermsId, TransactionId};
@@ -28,6 +29,7 @@ pub(super) struct PreparedTransaction<'a> {
     /// authorised.
     policy_refusal: Option<Box<PolicyRefusal>>,
     pub(super) effects: &'a Effects,
+    pub(super) flag_checks: &'a [FlagCheck],
     /// The log position and output index at which each input was created. An entry is `None` unless the input was
     /// unspent before the batch.
     pub(super) unspent_input_locations: Vec<Option<Place>>,
@@ -84,7 +86,7 @@ fn prepare_transaction<'a>(
     view: &dyn LedgerView,
     policies: &dyn PolicyView,
     context: &BatchContext<'_>,
-    DecodedTransaction { transaction: received, effects }: &'a DecodedTransaction,
+    DecodedTransaction { transaction: received, effects, flag_checks, .. }: &'a DecodedTransaction,
 ) -> Result<PreparedTransaction<'a>, ViewFault> {
     let may_have_outcome = view.may_have_outcome(&received.id(), received.transaction().body.valid_until);
     let prior_outcome = if may_have_outcome { view.outcome(&received.id())? } else { None };
@@ -96,6 +98,7 @@ fn prepare_transaction<'a>(
             prior_outcome,
             policy_refusal: refusal,
             effects,
+            flag_checks,
             unspent_input_locations: Vec::new(),
             unspent_reference_input_locations: Vec::new(),
             is_seen_head_in_history: true,
@@ -129,6 +132,7 @@ fn prepare_transaction<'a>(
         earlier_settlement,
         transaction: received,
         effects,
+        flag_checks,
     })
 }
 

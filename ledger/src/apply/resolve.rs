@@ -6,9 +6,12 @@ mod holdings;
 
 pub(super) use command::compute_outputs as command_outputs;
 
+use std::collections::BTreeMap;
+
 use injected_bugs::{InjectedBug, is_injected};
 
 use crate::contract::Contract;
+use crate::controls::Flag;
 use crate::effects::index_to_u16;
 use crate::id_map::IdMap;
 use crate::identifier::{NoteId, OutputId, TermsId, TransactionId};
@@ -76,6 +79,7 @@ pub(super) fn resolve_conflict_component(
         output_changes: changes,
         transactions_by_terms_or_note: claimed_keys,
         spendable_positions: holdings,
+        grant_count_changes: BTreeMap::new(),
         remaining_transaction_count: remaining_transactions,
     };
     let mut resolved = Vec::with_capacity(submissions.len());
@@ -126,6 +130,8 @@ struct OutcomeResolver<'a> {
     /// The positions that commands can spend. `None` if the batch has no commands, because only commands search for
     /// positions.
     spendable_positions: Option<SpendablePositions>,
+    /// For each flag, the grants that this batch has created so far, less those that it has revoked.
+    grant_count_changes: BTreeMap<Flag, i128>,
     /// An upper bound on the number of transactions that remain to be executed.
     remaining_transaction_count: usize,
 }
@@ -168,6 +174,7 @@ impl OutcomeResolver<'_> {
                     for (_, committed) in resolved.iter().rev() {
                         self.discard_created_outputs(&committed.created_outputs);
                         self.restore_consumed_outputs(&committed.consumed_outputs);
+                        self.count_grants(&committed.consumed_outputs, &committed.created_outputs);
                         for key in &committed.committed_terms_and_notes {
                             self.transactions_by_terms_or_note.remove(key);
                         }
@@ -204,6 +211,7 @@ impl OutcomeResolver<'_> {
                 check_terms_are_unsettled(&self.transactions_by_terms_or_note, prepared)?;
                 check_notes_are_new(&self.transactions_by_terms_or_note, prepared)?;
                 let created_outputs = command::compute_outputs(&transaction, command, &consumed_outputs)?;
+                self.check_flags(prepared)?;
                 for output in &consumed_outputs {
                     self.consume(output, transaction);
                 }
@@ -222,6 +230,7 @@ impl OutcomeResolver<'_> {
         // saves work in the common case of a transaction without conflicts.
         if self.remaining_transaction_count > 0 {
             created_outputs.iter().for_each(|output| self.mark_unspent(output));
+            self.count_grants(&created_outputs, &consumed_outputs);
             self.transactions_by_terms_or_note.extend(claimed_keys.iter().map(|key| (*key, transaction)));
         }
         Ok(ResolvedTransaction {
@@ -255,7 +264,7 @@ impl OutcomeResolver<'_> {
     }
 
     /// Consumes the inputs in order, so that an output that is listed twice fails as a double spend. Then checks the
-    /// reference inputs, terms and notes, and restores the inputs if any step fails.
+    /// reference inputs, terms, notes and flags, and restores the inputs if any step fails.
     fn consume_inputs(
         &mut self,
         movements: &Movements,
@@ -266,7 +275,8 @@ impl OutcomeResolver<'_> {
             .try_consume_inputs(movements, prepared, &mut consumed_outputs)
             .and_then(|()| self.check_reference_inputs(prepared))
             .and_then(|()| Ok(check_terms_are_unsettled(&self.transactions_by_terms_or_note, prepared)?))
-            .and_then(|()| Ok(check_notes_are_new(&self.transactions_by_terms_or_note, prepared)?));
+            .and_then(|()| Ok(check_notes_are_new(&self.transactions_by_terms_or_note, prepared)?))
+            .and_then(|()| self.check_flags(prepared));
         match check_result {
             Ok(()) => Ok(consumed_outputs),
             Err(error) => {
@@ -337,6 +347,26 @@ impl OutcomeResolver<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Enforces issuer controls. This is the last check, so that the repeat of an earlier payment is still recognised.
+    fn check_flags(&self, prepared: &PreparedTransaction<'_>) -> Result<(), ResolveError> {
+        for check in prepared.flag_checks {
+            let change = self.grant_count_changes.get(&check.flag).copied().unwrap_or_default();
+            if (self.view.grant_count(&check.flag)?.saturating_add(change) > 0) != check.must_be_set {
+                return Err(check.rejection().into());
+            }
+        }
+        Ok(())
+    }
+
+    fn count_grants(&mut self, added: &[LiveOutput], removed: &[LiveOutput]) {
+        for (outputs, step) in [(added, 1), (removed, -1)] {
+            for flag in outputs.iter().filter_map(|output| Flag::of(&output.contract)) {
+                let change = self.grant_count_changes.entry(flag).or_default();
+                *change = change.saturating_add(step);
+            }
+        }
     }
 
     fn output_state(&self, (id, origin): &(OutputId, Origin), before: Option<Place>) -> Result<OutputState, ViewFault> {

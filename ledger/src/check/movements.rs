@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::asset::AssetType;
 use crate::contract::{Allocation, Contract};
+use crate::controls::Force;
 use crate::id_map::{IdHasherBuilder, IdMap};
 use crate::identifier::{Party, TermsId, TransactionId};
 use crate::limits::Limits;
@@ -50,7 +51,7 @@ pub(super) fn check_movements(movements: &Movements, body: &Body, id: &Transacti
     context.check_references_are_grants()?;
     context.check_allocations_match_legs()?;
     context.check_terms_are_used()?;
-    context.check_required_signers()?;
+    context.check_required_signers(Force::of(body).is_some())?;
     context.check_legs_are_funded_once()?;
     context.check_non_signers_are_paid()?;
     context.check_assets_are_conserved()?;
@@ -240,8 +241,8 @@ impl ValidationContext<'_> {
         }
     }
 
-    fn check_required_signers(&self) -> Result<(), Rejection> {
-        for (position, input) in self.movements.inputs.iter().enumerate() {
+    fn check_required_signers(&self, is_forced: bool) -> Result<(), Rejection> {
+        for (position, input) in self.movements.inputs.iter().enumerate().filter(|_| !is_forced) {
             self.check_input_is_signed(input, position)?;
         }
         for (position, output) in self.movements.outputs.iter().enumerate() {

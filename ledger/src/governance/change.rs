@@ -43,7 +43,7 @@ pub struct GovernedChange {
 pub struct RestorePoint {
     /// The last head that was restored.
     pub head: Head,
-    /// The hash of all state that determines outcomes at `head`, as printed by `seriatim verify backup`.
+    /// The hash of all state that determines outcomes at `head`, as printed by `seriatim backup verify`.
     pub state: Hash,
 }
 

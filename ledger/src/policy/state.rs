@@ -6,6 +6,7 @@ use injected_bugs::{InjectedBug, is_injected};
 use super::change::{PolicyAction, SignedPolicyChange};
 use super::key::PublicKey;
 use super::rules::{Policy, PolicyFault, PolicyId, Quorum};
+use crate::controls::founding_key;
 use crate::quantity::{LogTime, Sequence};
 
 /// The clock that measures key recovery delays. It follows log time, but advances by at most one hour per batch, so
@@ -125,7 +126,10 @@ pub enum ChangeRefusal {
     #[error("the signature of {0} is not valid for this change: have that key sign again")]
     FalseSignature(PublicKey),
     /// The ledger's active protocol version does not support signing policies.
-    #[error("the ledger does not support signing policies yet: its operator must upgrade it to protocol 11")]
+    #[error(
+        "the ledger does not support signing policies yet: its operator must upgrade it to protocol 11, or to \
+         protocol 13 for an issuer with controls"
+    )]
     NotActive,
 }
 
@@ -160,7 +164,7 @@ impl PolicyState {
         };
         match &change.action {
             PolicyAction::Set(policy) => {
-                let founding_key_policy = Policy::single(change.party.into());
+                let founding_key_policy = Policy::single(founding_key(signed));
                 let old = current.map_or(&founding_key_policy, |state| &state.policy);
                 let quorum = if is_injected(InjectedBug::SpendKeysChangePolicy) { &old.spend } else { &old.admin };
                 check_signers(signed, old, "admin", quorum).map(|()| activate(policy))

@@ -60,3 +60,13 @@ fn the_catalogue_is_sorted_by_code_and_every_entry_has_advice() {
         assert!(entry.advice.ends_with('.'), "{entry:?}");
     }
 }
+
+#[test]
+fn receipts_keep_the_released_wording_of_a_reworded_rejection() {
+    let rejection = ledger::Rejection::GroupMemberRejected { member: 0, code: 206 };
+    assert_eq!(
+        rejection.receipt_wording().0,
+        "Another member of the atomic group was rejected, so the whole group was."
+    );
+    assert!(rejection.to_string().contains("so the whole group was rejected."));
+}

@@ -147,14 +147,11 @@ fn add_connectivity_conditions(replica: Option<&Replica>, report: &mut HealthRep
 }
 
 fn outdated_validators_message(replica: &Replica) -> Option<String> {
-    let outdated_addresses =
-        replica.validator_pool().addresses_without_policy_support(&replica.state().configuration().validators);
-    let addresses: Vec<&str> = outdated_addresses.iter().map(|address| address.as_str()).collect();
-    (!addresses.is_empty()).then(|| {
-        format!(
-            "the validators at {} do not support signing policies, and get only other bundles. Upgrade them",
-            addresses.join(", ")
-        )
+    let outdated = replica.validator_pool().outdated_validators(&replica.state().configuration().validators);
+    let addresses: Vec<&str> = outdated.iter().map(|(address, _)| address.as_str()).collect();
+    outdated.iter().map(|(_, format)| format).max().map(|format| {
+        let (addresses, feature) = (addresses.join(", "), format.feature());
+        format!("the validators at {addresses} do not support {feature}, and get only other bundles. Upgrade them")
     })
 }
 

@@ -77,7 +77,7 @@ impl Api {
                 "pruning does not wait for the archive: unarchived batches older than the retention period are deleted \
                  permanently. To wait, run `seriatim admin prune-unarchived deny`"
             }
-            false => "pruning waits for the archive, which is the repository of `seriatim backups run --keep-log`",
+            false => "pruning waits for the archive, which is the repository of `seriatim backup run --keep-log`",
         };
         Ok(summary.to_owned())
     }

@@ -22,7 +22,7 @@ pub(super) fn from_admission_refusal(refusal: AdmissionRefusal) -> Problem {
             Problem { message: refusal.to_string(), ..Problem::overloaded(retry_after) }
         }
         AdmissionRefusal::Malformed(reason) => Problem::bad_request("transactions", reason),
-        AdmissionRefusal::OutdatedValidators => Problem::new(ProblemKind::NoValidators, refusal.to_string()),
+        AdmissionRefusal::OutdatedValidators(_) => Problem::new(ProblemKind::NoValidators, refusal.to_string()),
         AdmissionRefusal::Stopping => Problem::new(ProblemKind::ShuttingDown, refusal.to_string()),
     }
 }

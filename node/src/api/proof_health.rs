@@ -92,7 +92,7 @@ impl Api {
         let (batch, _) =
             self.oldest_pending_batch(BatchConsumer::Archive).filter(|(_, age)| *age > BATCH_OVERDUE_AGE)?;
         Some(format!(
-            "batch {batch} has been waiting for the archive for more than {} minutes. Check that `seriatim backups run` \
+            "batch {batch} has been waiting for the archive for more than {} minutes. Check that `seriatim backup run` \
              is running with --keep-log. See docs/runbooks/archive.md",
             BATCH_OVERDUE_AGE.as_secs() / 60
         ))

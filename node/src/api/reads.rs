@@ -12,7 +12,7 @@ use ledger::{
 use proto::convert::{AssetStatus, Consistency, Holdings, Proposal, Proposals, TransactionStatus};
 use proto::{Problem, ProblemKind};
 use sequencer::ReadFault;
-use state::{HoldingsCursor, LogConsistencyProof, OpenProposal, PROPOSALS_MAX};
+use state::{HoldingsCursor, HoldingsPage, LogConsistencyProof, OpenProposal, PROPOSALS_MAX};
 
 use tokio::time::{Instant, sleep};
 
@@ -87,7 +87,7 @@ impl Api {
             Ok(earliest) if earliest > 1 => {
                 let message = format!(
                     "{}, or it has been pruned: history begins with batch {earliest}. To search the archive, run \
-                     `seriatim backups find REPOSITORY {id}`",
+                     `seriatim backup find REPOSITORY {id}`",
                     not_found.message
                 );
                 Problem { message, earliest_batch: Some(earliest), ..not_found }
@@ -151,18 +151,11 @@ impl Api {
         limit: u32,
         consistency: Consistency,
     ) -> Result<Holdings, Problem> {
-        let after = match after.as_ref() {
-            [] => None,
-            bytes => Some(
-                HoldingsCursor::from_bytes(bytes)
-                    .ok_or_else(|| Problem::bad_request("after", "is not a valid page cursor"))?,
-            ),
-        };
+        let after = parse_holdings_cursor(&after)?;
         self.await_freshness(consistency).await?;
         let limit = page_size(limit, HOLDINGS_PAGE_MAX);
         let page = self.read_visible_ledger(reader, move |state| state.holdings(&owner, after.as_ref(), limit)).await?;
-        let next = page.next_cursor.map(|cursor| Bytes::copy_from_slice(cursor.as_bytes()));
-        Ok(Holdings { outputs: page.outputs, head: page.head, next })
+        Ok(to_holdings(page))
     }
 
     /// Returns a page of the open proposals that involve `party`, starting after the terms id `after`.
@@ -292,8 +285,19 @@ fn to_client_proposal(open: OpenProposal) -> Proposal {
     Proposal { terms: open.terms, allocations: open.allocations }
 }
 
+pub(super) fn parse_holdings_cursor(bytes: &[u8]) -> Result<Option<HoldingsCursor>, Problem> {
+    let parse =
+        || HoldingsCursor::from_bytes(bytes).ok_or_else(|| Problem::bad_request("after", "is not a valid page cursor"));
+    (!bytes.is_empty()).then(parse).transpose()
+}
+
+pub(super) fn to_holdings(page: HoldingsPage) -> Holdings {
+    let next = page.next_cursor.map(|cursor| Bytes::copy_from_slice(cursor.as_bytes()));
+    Holdings { outputs: page.outputs, head: page.head, next }
+}
+
 /// Caps the requested page size at `max`. A request for 0 selects `max`.
-fn page_size(requested_size: u32, max: usize) -> usize {
+pub(super) fn page_size(requested_size: u32, max: usize) -> usize {
     let requested_size = usize::try_from(requested_size).unwrap_or(max);
     if requested_size == 0 { max } else { requested_size.min(max) }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ledger::Party;
+use ledger::controls::ControlledIssuer;
 use ledger::policy::{ChangeRefusal, PolicyAction, PolicyChange, PolicyState, SignedPolicyChange};
 use ledger::protocol::Protocol;
 use ledger::transaction::ReceivedTransaction;
@@ -74,7 +75,7 @@ impl Api {
             // Keep the party blocked by setting its unblocking condition to a policy change that can never commit.
             // Using the refused change as the condition would be unsafe, because it may come from an attacker, and any
             // client would then be allowed to submit it.
-            let impossible_change = PolicyChange::new(cluster, party, None, PolicyAction::Veto { attempt: 0 });
+            let impossible_change = RestoreHold::impossible_change(cluster, party);
             response.is_blocked = self
                 .update_restore_hold(RestoreHoldUpdate::AwaitPolicyChange(Box::new(impossible_change)))
                 .await?
@@ -204,7 +205,7 @@ impl Api {
     }
 
     /// Refuses a client's submission while the cluster is closed after a restore, or if it uses the keys of a party
-    /// that is still blocked.
+    /// that is still blocked, or moves the assets of a blocked issuer.
     pub(super) fn refuse_blocked_submission(&self, members: &[Bytes]) -> Result<(), Problem> {
         let Some(hold) = self.current_restore_hold()? else { return Ok(()) };
         members.iter().filter_map(|bytes| ReceivedTransaction::decode(bytes).ok()).try_for_each(|received| {
@@ -212,10 +213,9 @@ impl Api {
                 .policy_change()
                 .map(|signed| &signed.change)
                 .filter(|change| !hold.awaits_policy_change(change));
-            refuse_blocked_parties(
-                &hold,
-                received.transaction().body.signers.iter().chain(change.map(|change| &change.party)),
-            )
+            let body = &received.transaction().body;
+            let issuer = hold.blocked_issuer(&body.intent);
+            refuse_blocked_parties(&hold, body.signers.iter().chain(change.map(|change| &change.party)).chain(&issuer))
         })
     }
 
@@ -273,16 +273,23 @@ fn refuse_blocked_parties<'a>(hold: &RestoreHold, parties: impl IntoIterator<Ite
 }
 
 fn blocked_parties_warning(hold: &RestoreHold) -> Option<String> {
-    let subject = match hold.awaited_changes_by_blocked_party.len() {
-        0 => return None,
-        1 => "1 party is".to_owned(),
-        count => format!("{count} parties are"),
-    };
-    Some(format!(
+    let blocked = hold.awaited_changes_by_blocked_party.keys();
+    let (issuers, parties): (Vec<&Party>, Vec<_>) = blocked.partition(|party| ControlledIssuer::of(party).is_some());
+    let subject = if parties.len() == 1 { "1 party is".to_owned() } else { format!("{} parties are", parties.len()) };
+    let party_warning = (!parties.is_empty()).then(|| format!(
         "{subject} blocked until the policy changes that the restore undid have committed again: run `seriatim admin reapply`, \
          and repeat it after any recovery delay. If it has refused a party's changes, that party also needs `seriatim admin \
          resume --unblock PARTY` once its keys are correct"
-    ))
+    ));
+    let issuer_warning = issuers.first().map(|first| {
+        let others = if issuers.len() > 1 { format!(" and of {} more", issuers.len() - 1) } else { String::new() };
+        format!(
+            "the assets of the issuer {}{others} are blocked, because the restore may have undone a freeze or a \
+             pause: once its controller has checked its lists, run `seriatim admin resume --unblock ISSUER`",
+            first.address()
+        )
+    });
+    party_warning.into_iter().chain(issuer_warning).reduce(|first, second| format!("{first}. Also, {second}"))
 }
 
 /// Returns the sort key for a party's policy changes. At most one change with a given key can commit.

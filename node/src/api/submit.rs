@@ -8,6 +8,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::{FuturesOrdered, FuturesUnordered, Stream};
 use futures::{FutureExt, StreamExt};
 use ledger::bundle::BundleBuilder;
+use ledger::controls::ControlledIssuer;
 use ledger::identifier::canonical_bytes;
 use ledger::protocol::Protocol;
 use ledger::transaction::{ReceivedTransaction, SeenHead};
@@ -245,14 +246,21 @@ impl Api {
             ReceivedTransaction::decode(bytes).is_ok_and(|received| !received.transaction().body.notes.is_empty())
         };
         let active = state.protocol();
-        let (feature, needed) =
-            if active < Protocol::POLICIES && PolicyValidationCost::estimate(members).uses_policies() {
-                ("signing policies", Protocol::POLICIES)
-            } else if active < Protocol::NOTES && members.iter().any(has_notes) {
-                ("references and descriptions", Protocol::NOTES)
-            } else {
-                return Ok(());
-            };
+        let creates_issuer = |bytes: &Bytes| {
+            let received = ReceivedTransaction::decode(bytes).ok();
+            received.and_then(|it| ControlledIssuer::of_either_role(&it.policy_change()?.change.party)).is_some()
+        };
+        let uses_policies = || PolicyValidationCost::estimate(members).uses_policies();
+        let (feature, needed) = if active < Protocol::CONTROLS && uses_policies() && members.iter().any(creates_issuer)
+        {
+            ("issuer controls", Protocol::CONTROLS)
+        } else if active < Protocol::POLICIES && uses_policies() {
+            ("signing policies", Protocol::POLICIES)
+        } else if active < Protocol::NOTES && members.iter().any(has_notes) {
+            ("references and descriptions", Protocol::NOTES)
+        } else {
+            return Ok(());
+        };
         let message = format!(
             "{feature} need protocol version {needed}, which is not active yet: ask an operator to run `seriatim admin \
              raise-protocol`"

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use checker::Attestation;
 use injected_bugs::{InjectedBug, is_injected};
+use ledger::controls::{HoldersPage, Restriction};
 use ledger::effects::Refund;
 use ledger::governance::SignedChange;
 use ledger::policy::{PolicyRecord, PolicyStatement};
@@ -27,7 +28,7 @@ use ledger::{
     AssetType, Head, LogTime, OutcomeRecord, Party, Sequence, SettlementEvent, SettlementReference, Terms, TermsId,
     TransactionId,
 };
-use proto::convert::LogPosition;
+use proto::convert::{LogPosition, issuer_of_listed_asset};
 use proto::privacy::CredentialRefusal;
 use proto::{Problem, ProblemKind, wire};
 use service::access::{has_full_read_access, require_full_read_access};
@@ -199,6 +200,39 @@ impl VisibleLedger<'_> {
             return Err(Problem::bad_request("after", "is not a valid page cursor"));
         }
         self.state.holdings(owner, after, limit).map_err(faults::from_state_fault)
+    }
+
+    pub(super) fn holders(
+        &self,
+        asset: &AssetType,
+        batch: Option<u64>,
+        after: Option<Party>,
+        limit: usize,
+    ) -> Result<Option<HoldersPage>, Problem> {
+        self.require_issuer_or(None, asset)?;
+        self.state.holders(asset, batch, after, limit).map_err(faults::from_state_fault)
+    }
+
+    pub(super) fn holder(
+        &self,
+        asset: &AssetType,
+        holder: &Party,
+        after: Option<&HoldingsCursor>,
+        limit: usize,
+    ) -> Result<(HoldingsPage, Option<Restriction>), Problem> {
+        self.require_issuer_or(Some(*holder), asset)?;
+        self.state.controlled_holdings(asset, holder, after, limit).map_err(faults::from_state_fault)
+    }
+
+    /// Fails unless the reader may read for `holder`, for the asset's issuer or for its controller.
+    fn require_issuer_or(&self, holder: Option<Party>, asset: &AssetType) -> Result<(), Problem> {
+        let (visibility, issuer) = (self.visibility()?, issuer_of_listed_asset(asset)?);
+        if visibility.includes_any([issuer.party(), issuer.controller()].into_iter().chain(holder)) {
+            return Ok(());
+        }
+        let reason =
+            "the ledger is private: use the key of the asset's issuer or controller, or an auditor's certificate";
+        Err(Problem::new(ProblemKind::Forbidden, reason))
     }
 
     pub(super) fn scan_balances(&self, owner: &Party, scan: &mut BalanceScan) -> Result<Option<Head>, Problem> {

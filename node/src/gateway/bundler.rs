@@ -252,10 +252,14 @@ async fn process_bundle(gateway: Gateway, open: OpenBundle, permit: InFlightPerm
     let span = traced::start_bundle_span(&open.submissions);
     let mut decisions = BundleDecisions::new(open.submissions);
     let mut builder = open.builder;
-    // If the validators do not support signing policies, remove the submissions that use them and retry the rest.
+    // If the validators do not support the bundle's newest feature, remove the submissions that use it and retry the
+    // rest.
     while let Err(refusal) = sequence_bundle(&gateway, builder, &mut decisions, &span).await {
-        let (unsupported, others) =
-            decisions.submissions.into_iter().partition(|pending| pending.policy_validation_cost.uses_policies());
+        let newest = decisions.submissions.iter().map(|pending| pending.policy_validation_cost.format()).max();
+        let (unsupported, others) = decisions
+            .submissions
+            .into_iter()
+            .partition(|pending| Some(pending.policy_validation_cost.format()) == newest);
         let mut unsupported = BundleDecisions::new(unsupported);
         // The outcome is unknown, because an earlier attempt may already be in the log.
         unsupported.transaction_decisions.fill(Some(unknown_decision(&refusal.to_string())));
@@ -273,7 +277,7 @@ async fn process_bundle(gateway: Gateway, open: OpenBundle, permit: InFlightPerm
 /// Certifies and forwards the bundle until this replica has applied it or the deadline passes.
 ///
 /// # Errors
-/// Fails if the bundle uses signing policies, and too few validators support them.
+/// Fails if the bundle uses a feature that too few validators support.
 async fn sequence_bundle(
     gateway: &Gateway,
     builder: BundleBuilder,
@@ -314,9 +318,7 @@ async fn sequence_bundle(
             Ok(Err(fault)) => {
                 tracing::debug!(%fault, "a bundle could not be certified yet");
                 validation.fail("uncertified");
-                if policy_work.uses_policies() && gateway.has_outdated_validators() {
-                    return Err(AdmissionRefusal::OutdatedValidators);
-                }
+                gateway.check_validators_support(policy_work.format())?;
                 sleep(gateway.0.options.bundle_retry_delay).await;
                 continue;
             }
@@ -453,7 +455,7 @@ fn applied_decision(
         MemberResult::ValidityTooLong { latest } => validity_too_long_decision(member, *latest),
         MemberResult::Forgotten => {
             let message = "the transaction expired before the retained history begins, so any outcome has been pruned. \
-                 `seriatim backups find` looks it up in the archive";
+                 `seriatim backup find` looks it up in the archive";
             Some(Decision::Unknown(Problem::new(ProblemKind::PositionUnavailable, message).with_unknown_outcome()))
         }
         MemberResult::Sequenced(record) => {

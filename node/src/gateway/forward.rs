@@ -173,7 +173,7 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     if matches!(request, ForwardRequest::Bundle(_)) && dependencies.disk_reserve.is_below_floor() {
         return ForwardResponse::Overloaded(saturating::millis(disk_reserve::RETRY_DELAY));
     }
-    if matches!(&request, ForwardRequest::Bundle(certified) if has_blocked_signer(&dependencies.state, certified)) {
+    if matches!(&request, ForwardRequest::Bundle(certified) if has_blocked_party(&dependencies.state, certified)) {
         return ForwardResponse::Refused(
             "the bundle ignores the restore hold: upgrade the node that sent it".to_owned(),
         );
@@ -206,15 +206,18 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     }
 }
 
-/// Whether any signer in the bundle is blocked after a restore. The leader checks this again because the forwarding
-/// gateway may run an older release that does not. Older nodes can join if the backup predates protocol 11.
-fn has_blocked_signer(state: &LedgerState, certified: &CertifiedBundle) -> bool {
+/// Whether any signer or issuer in the bundle is blocked after a restore. The leader checks this again because the
+/// forwarding gateway may run an older release that does not. Older nodes can join if the backup predates protocol 11.
+fn has_blocked_party(state: &LedgerState, certified: &CertifiedBundle) -> bool {
     let Some(hold) = state.restore_hold() else { return false };
     let Ok(bytes) = bundle::unpack(&certified.bundle, state.limits()) else { return false };
     let Ok(parts) = BundleParts::read(&bytes, state.limits()) else { return false };
     let mut members =
         parts.members().iter().filter_map(|range| ReceivedTransaction::decode(bytes.get(range.clone())?).ok());
-    members.any(|received| received.transaction().body.signers.iter().any(|party| hold.blocks_party(party)))
+    members.any(|received| {
+        let body = &received.transaction().body;
+        body.signers.iter().any(|party| hold.blocks_party(party)) || hold.blocked_issuer(&body.intent).is_some()
+    })
 }
 
 /// Whether a change appoints the first governors with a voter list that is not exactly the current membership.

@@ -263,6 +263,22 @@ impl Ledger for LedgerService {
         Ok(Response::new(self.api.balances(&reader, request.get_ref()).await?))
     }
 
+    async fn list_holders(
+        &self,
+        request: Request<wire::ListHoldersRequest>,
+    ) -> Result<Response<wire::ListHoldersResponse>, Status> {
+        let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
+        Ok(Response::new(self.api.holders(&reader, request.get_ref()).await?))
+    }
+
+    async fn get_holder(
+        &self,
+        request: Request<wire::GetHolderRequest>,
+    ) -> Result<Response<wire::GetHolderResponse>, Status> {
+        let reader = self.authenticate_reader(&request, &request.get_ref().passes).await?;
+        Ok(Response::new(self.api.holder(&reader, request.get_ref()).await?))
+    }
+
     async fn find_position(
         &self,
         request: Request<wire::FindPositionRequest>,

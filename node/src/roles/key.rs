@@ -18,7 +18,7 @@ pub(super) fn load_or_create_node_key(config: &NodeConfig) -> anyhow::Result<Sig
     file.open(|| has_been_member(config).context("the node's data cannot be opened"))
 }
 
-/// Whether the log shows that the node has taken part in a cluster. A directory that `seriatim restore` has just
+/// Whether the log shows that the node has taken part in a cluster. A directory that `seriatim backup restore` has just
 /// created has a log, but no entries and no key yet.
 fn has_been_member(config: &NodeConfig) -> Result<bool, StorageFault> {
     let directory = config.data_dir.join(LOG_DIRECTORY);

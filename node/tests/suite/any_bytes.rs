@@ -74,7 +74,9 @@ fn peer_message_samples() -> Vec<Vec<u8>> {
     let certificate = Attested { bundle: BundleDigest::of(b"bundle"), verdicts: bitmap, epoch: 1 }.certify(&signing);
     let reply = ValidateReply { certificate: certificate.clone(), rejections: vec![(1, Rejection::Malformed {})] };
     let bundle = ledger::entry::CertifiedBundle { bundle: b"bundle".to_vec(), certificates: vec![certificate] };
-    let request = ValidateRequest { epoch: 1, bundle: Bytes::from_static(b"bundle"), uses_policies: false }.encode();
+    let request =
+        ValidateRequest { epoch: 1, bundle: Bytes::from_static(b"bundle"), format: validator::BundleFormat::Plain }
+            .encode();
     vec![
         canonical_bytes(&ForwardRequest::Bundle(bundle)),
         canonical_bytes(&ForwardResponse::NotLeader(Some("n2:7".to_owned()))),

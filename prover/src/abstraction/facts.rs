@@ -6,6 +6,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use checker::commands::{self, SelectablePosition};
 use checker::{Chunk, Entry, Touched, rules};
+use ledger::controls::RestrictionNotice;
 use ledger::{
     AssetType, AtomicGroupId, Command, Contract, Input, Intent, Limits, LogTime, Movements, OutputId, RecordedOutcome,
     Rejection, TransactionId, Unlock,
@@ -17,7 +18,7 @@ use crate::pattern::{AccessRole, ExpiryViolation, GroupCompleteness};
 pub(crate) fn outcome_name(entry: &Entry) -> &'static str {
     match &entry.outcome {
         RecordedOutcome::Committed { .. } => "committed",
-        RecordedOutcome::Rejected(reason) => reason.name(),
+        RecordedOutcome::Rejected(reason) => RestrictionNotice::name_of(reason),
     }
 }
 
@@ -34,8 +35,8 @@ pub(crate) const fn conflicting_transaction(entry: &Entry) -> Option<Transaction
     }
 }
 
-/// Returns the index of the object access (an input, reference input, terms or note) that a transaction's rejection
-/// cites.
+/// Returns the index of the object access (an input, reference input, terms, note or flag) that a transaction's
+/// rejection cites.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other rejections cite no object")]
 pub(super) fn failed_access_index(index: &BatchIndex<'_>, transaction_index: usize) -> Option<usize> {
     let entry = index.transactions[transaction_index].entry;
@@ -52,6 +53,7 @@ pub(super) fn failed_access_index(index: &BatchIndex<'_>, transaction_index: usi
         Rejection::ReferenceUnknown { reference, .. } | Rejection::ReferenceSpent { reference, .. } => {
             Some(transaction_movements(entry)?.inputs.len() + usize::from(reference))
         }
+        Rejection::MissingSigner { .. } => index.transactions[transaction_index].cited_flag_access,
         Rejection::TermsSettled { terms, .. } => with_key(terms),
         Rejection::NoteRepeated { note, .. } => {
             with_key(entry.received.transaction().body.notes.get(usize::from(note))?.id().index_key())
@@ -95,6 +97,7 @@ pub(super) fn outcome_matches_transaction(index: &BatchIndex<'_>, number: usize)
         Rejection::InsufficientFunds { .. } | Rejection::TooFragmented { .. } => is_command(entry),
         Rejection::TermsSettled { terms, .. } => rules::open_terms(&entry.received).contains_key(&terms),
         Rejection::NoteRepeated { note, .. } => usize::from(note) < body.notes.len(),
+        Rejection::MissingSigner { .. } => index.transactions[number].cited_flag_access.is_some(),
         _ => false,
     }
 }

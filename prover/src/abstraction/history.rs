@@ -1,13 +1,15 @@
-//! Splits a batch into one access history per object (an output, terms or a note), and replaces the ids and log
+//! Splits a batch into one access history per object (an output, terms, a note or a flag), and replaces the ids and log
 //! positions in each history with small numbers.
 
 use std::collections::HashSet;
 
 use checker::Fate;
+use checker::controls::{Flag, flag_changes};
 use ledger::{Sequence, TransactionId};
 
 use super::{ClaimedResult, ObligationSubject, ObligationVisitor, ProofObligation};
-use crate::index::{BatchIndex, ObjectIdentity, OccurrenceKind};
+use crate::index::{BatchIndex, IndexedTransaction, ObjectIdentity, OccurrenceKind};
+use crate::pattern::flags::{FlagAccess, FlagPattern};
 use crate::pattern::history::{AccessPattern, EncodedObjectState, HistoryEvent, HistoryPattern, intern};
 use crate::pattern::{AccessRole, ClaimedExecution, Pattern};
 
@@ -25,6 +27,10 @@ pub(super) fn for_each_obligation(index: &BatchIndex<'_>, claims: &[ClaimedResul
             ObjectIdentity::Output(output) => numbering.intern_state(&output.before),
             ObjectIdentity::TermsOrNote(_) => {
                 numbering.intern_state(&infer_initial_terms_or_note_state(index, claims, object, &mut ids))
+            }
+            ObjectIdentity::Flag(flag) => {
+                visit(&flag_obligation(index, claims, object, &flag));
+                continue;
             }
         };
         let (mut first, mut previous_unit) = (None, None);
@@ -72,6 +78,30 @@ pub(super) fn for_each_obligation(index: &BatchIndex<'_>, claims: &[ClaimedResul
         // Reuse the event buffer, because a batch has thousands of object histories.
         events = if let Pattern::History(pattern) = instance.pattern { pattern.events } else { Vec::new() };
     }
+}
+
+fn flag_obligation(index: &BatchIndex<'_>, claims: &[ClaimedResult], object: usize, flag: &Flag) -> ProofObligation {
+    let (mut accesses, mut first, mut previous) = (Vec::new(), None, None::<&IndexedTransaction<'_>>);
+    for mention in index.history(object) {
+        let OccurrenceKind::Access { transaction, index: position, role } = mention else { continue };
+        let (indexed, claimed) = (&index.transactions[transaction], &claims[transaction]);
+        let (previous, listed_count) = (previous.replace(indexed), indexed.chunk.grant_counts[flag]);
+        let change = || flag_changes(&indexed.entry.received.transaction().body.intent)[flag];
+        first.get_or_insert((transaction, listed_count));
+        accesses.push(FlagAccess {
+            role,
+            creations_and_revocations: if role.writes() { change() } else { (0, 0) },
+            claimed_result: claimed.claim,
+            is_committed: indexed.entry.outcome.is_committed(),
+            continues_atomic_group: previous.is_some_and(|it| it.submission_index == indexed.submission_index)
+                && claimed.claim != ClaimedExecution::Skipped,
+            order_relative_to_failed_access: claimed.compare_to_failed_access(position),
+            listed_count: previous.is_some_and(|it| !std::ptr::eq(it.chunk, indexed.chunk)).then_some(listed_count),
+        });
+    }
+    let (first, prior_count) = first.unwrap_or_default();
+    let pattern = Pattern::Flag(FlagPattern { prior_count, earlier_creations_and_revocations: (0, 0), accesses });
+    ProofObligation { subject: ObligationSubject::ObjectHistory(object), ..ProofObligation::new(pattern, first) }
 }
 
 /// Infers the initial state of terms or a note, which the evidence does not list. The object is treated as already used

@@ -102,7 +102,7 @@ impl PolicyTimeline<'_> {
         &mut self,
         chunk: &Chunk,
         (position, entry): (usize, &Entry),
-        SignedPolicyChange { change, signatures, .. }: &SignedPolicyChange,
+        signed @ SignedPolicyChange { change, signatures, .. }: &SignedPolicyChange,
         visit: ObligationVisitor<'_>,
     ) -> Result<(), Finding> {
         let (purpose, attempt) = match change.action {
@@ -116,7 +116,7 @@ impl PolicyTimeline<'_> {
                 ));
             }
         };
-        visit(&self.build_obligation(self.quorum_pattern(purpose, change.action.policy(), signatures), vec![position]));
+        visit(&self.build_obligation(self.quorum_pattern(purpose, Some(signed), signatures), vec![position]));
         let after = self.remaining_states.next();
         let (pattern, numbers) = transition_pattern(chunk, entry, change, (purpose, attempt), [self.state, after]);
         visit(&ProofObligation {
@@ -169,10 +169,12 @@ impl PolicyTimeline<'_> {
     fn quorum_pattern(
         &self,
         purpose: SigningPurpose,
-        proposed: Option<&Policy>,
+        change: Option<&SignedPolicyChange>,
         signatures: &KeySignatures,
     ) -> Pattern {
-        let founding_key_policy = self.state.is_none().then(|| Policy::single(self.party.into()));
+        let proposed = change.and_then(|signed| signed.change.action.policy());
+        let founding_key = || change.map_or_else(|| self.party.into(), checker::controls::founding_key);
+        let founding_key_policy = self.state.is_none().then(|| Policy::single(founding_key()));
         let current = self.state.map(|state| &state.policy).or(founding_key_policy.as_ref());
         let proposed_keys = proposed.map(Policy::keys).unwrap_or_default();
         let mut keys: BTreeMap<KeyEquivalenceClass, u32> = BTreeMap::new();

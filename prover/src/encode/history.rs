@@ -50,7 +50,7 @@ impl Encoder<'_> {
             "it creates an output that already exists",
         );
         let agrees = claimed_result.agrees_with(
-            &object_use.build_unspent_check(relative_index(access.order_relative_to_failed_access), &visible_state),
+            &object_use.build_check(relative_index(access.order_relative_to_failed_access), &visible_state),
         );
         self.require_for_element(
             part,

@@ -5,9 +5,9 @@ use z3::ast::{Bool, Dynamic, Int};
 
 use super::Lemma;
 use super::symbolic::SymbolicTransaction;
-use crate::formula::{all, any, if_then_else, implies, int_literal};
+use crate::formula::{all, any, bool_literal, if_then_else, implies, int_literal};
 use crate::pattern::AccessRole;
-use crate::rules::{self, is_absent, is_spent, is_unspent, unspent_amount};
+use crate::rules::{self, DerivedObjectState, is_absent, is_spent, is_unspent, unspent_amount};
 
 /// A symbolic model of how an arbitrary transaction changes the state of one object (an output, terms or a note).
 struct ObjectTransition {
@@ -30,6 +30,7 @@ impl ObjectTransition {
         );
         let result = lemma.execute("result", &transaction, &state, "The result follows the rules.");
         let (before, used) = (state(&object), transaction.object_use(&object));
+        lemma.assume("The object is not a flag.", used.is_flag_change.not());
         let after = transaction.apply(&result.result_code, &object, &before);
         Self {
             transaction,
@@ -190,5 +191,48 @@ pub(super) fn supply_lemma() -> Lemma {
     let supply = if_then_else(&passes, &(&supply + change), &supply);
     lemma.conclude(Conservation, &after.eq(supply), "the unspent total differs from the supply");
     lemma.conclude(Conservation, &any([after.eq(before), issuer_signs]), "the total changes without the issuer");
+    lemma
+}
+
+pub(super) fn flag_count_lemma() -> Lemma {
+    let mut lemma = Lemma::new("flag-count", "A flag's state is the number of its unspent grants.");
+    let (transaction, flag) = (lemma.declare_transaction("tx"), lemma.declare_object("flag"));
+    let [code, count, before, after, revoked, created] =
+        lemma.declare_ints(["code", "count", "before", "after", "revoked", "created"]);
+    let (passes, used) = (rules::is_success_code(&code), transaction.object_use(&flag));
+    lemma.assume("The invariant holds.", count.eq(&before));
+    lemma.assume(
+        "Lemma totals, for the flag's grants with an amount of one each.",
+        is_unspent_total_consistent(&passes, [&before, &after, &revoked, &created]),
+    );
+    lemma.assume("A flag is neither spent nor created.", any([used.is_spent, used.is_created]).not());
+    lemma.assume(
+        "Flag obligation: a change lists the grants that the transaction creates and revokes.",
+        if_then_else(&used.is_flag_change, &used.grant_count_change, &int_literal(0)).eq(&created - &revoked),
+    );
+    let applied = transaction.apply(&code, &flag, &count);
+    lemma.conclude(Outcome, &applied.eq(after), "the flag differs from its grants");
+    let derived = DerivedObjectState { committed_state: count.clone(), tentative_state: count.clone() };
+    let later = derived.after_access(applied, &passes).visible_state(&bool_literal(false));
+    let sum = if_then_else(&passes, &(&count + created - revoked), &count);
+    lemma.conclude(Outcome, &later.eq(sum), "a window cannot replace earlier changes by their sum");
+    lemma
+}
+
+pub(super) fn restriction_lemma() -> Lemma {
+    let mut lemma = Lemma::new("restriction", "No transaction passes against a freeze, a pause or an allow list.");
+    let (transaction, state, flag) = (
+        lemma.declare_transaction("tx"),
+        lemma.declare_object_function("state"),
+        lemma.declare_object("flag"),
+    );
+    let passes = lemma.execute("result", &transaction, &state, "The result follows the rules.").is_success();
+    let needs = |role| all([passes.clone(), transaction.has_role(&flag, role)]);
+    lemma.conclude(
+        Outcome,
+        &implies(&needs(AccessRole::ClearFlag), state(&flag).le(0)),
+        "a freeze or pause is ignored",
+    );
+    lemma.conclude(Outcome, &implies(&needs(AccessRole::SetFlag), state(&flag).gt(0)), "an allow list is ignored");
     lemma
 }

@@ -81,6 +81,7 @@ impl Lemma {
             id: self.formula.declare_int(&format!("{name}_id")),
             access_role_by_object: self.declare_object_function(&format!("{name}_role")),
             access_index: self.declare_object_function(&format!("{name}_index")),
+            grant_count_change: self.declare_object_function(&format!("{name}_grants")),
             stateless_check_stage_index_code: ["stage", "index", "code"]
                 .map(|part| self.declare_function(&format!("{name}_check_{part}"), CHECK_SORT)),
         }
@@ -142,12 +143,13 @@ impl Lemma {
     }
 }
 
-/// An arbitrary transaction for use in lemmas. It may access any outputs, terms and notes, each in one role, and may
-/// have any stateless checks.
+/// An arbitrary transaction for use in lemmas. It may access any outputs, terms, notes and flags, each in one role, and
+/// may have any stateless checks.
 pub(super) struct SymbolicTransaction {
     id: Int,
     access_role_by_object: UninterpretedFunction,
     access_index: UninterpretedFunction,
+    grant_count_change: UninterpretedFunction,
     stateless_check_stage_index_code: [UninterpretedFunction; 3],
 }
 
@@ -163,7 +165,7 @@ impl SymbolicTransaction {
     }
 
     pub(super) fn object_use(&self, object: &Dynamic) -> ObjectUse {
-        ObjectUse::from_roles(&|role| self.has_role(object, role))
+        ObjectUse::from_roles(&|role| self.has_role(object, role), (self.grant_count_change)(object))
     }
 
     pub(super) fn accesses_object(&self, object: &Dynamic) -> Bool {
@@ -185,7 +187,7 @@ impl SymbolicTransaction {
     }
 
     fn object_check(&self, object: &Dynamic, state: &Int) -> RuleCheck {
-        self.object_use(object).build_unspent_check((self.access_index)(object), state)
+        self.object_use(object).build_check((self.access_index)(object), state)
     }
 
     fn stateless_check(&self, check: &Dynamic) -> RuleCheck {

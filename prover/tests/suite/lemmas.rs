@@ -9,7 +9,7 @@ use crate::exported::assert_other_solvers_agree;
 
 #[test]
 fn every_lemma_is_proved_at_the_first_attempt() {
-    assert_eq!(prove(&lemmas(), SolverSettings { retries_max: 0, ..SolverSettings::default() }), Ok(12));
+    assert_eq!(prove(&lemmas(), SolverSettings { retries_max: 0, ..SolverSettings::default() }), Ok(14));
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn changing_the_lemmas_requires_a_new_encoder_version() {
         text.lines().filter_map(|line| line.split(';').next()).flat_map(str::split_whitespace).collect();
     assert_eq!(
         (prover::ENCODER_VERSION, ledger::merkle::leaf_hash(commands.as_bytes()).to_string().as_str()),
-        (6, "60dd42555469b93dde9786167695059a7a494626f8d2a0d2fc26850e5b0c8a9f"),
+        (7, "42c5c79ff41b979140b79c13cff427ed07ebc2fbdfdf2c480a5fef6c4e4d8f84"),
         "the rules or lemmas have changed: increment ENCODER_VERSION, and record the new digest here"
     );
 }

@@ -11,7 +11,7 @@ use ledger::{Limits, Party, Rejection};
 use seams::{Address, CallError, Method, offload};
 
 use super::PoolInner;
-use crate::message::{REFUSED_MALFORMED, REFUSED_OVERLOADED, ValidateReply, ValidateRequest};
+use crate::message::{BundleFormat, REFUSED_MALFORMED, REFUSED_OVERLOADED, ValidateReply, ValidateRequest};
 
 /// A request that can be sent to any number of validators.
 #[derive(Debug)]
@@ -20,21 +20,21 @@ pub(super) struct EncodedRequest {
     digest: BundleDigest,
     transaction_count: usize,
     epoch: u64,
-    pub(super) uses_policies: bool,
+    pub(super) format: BundleFormat,
 }
 
 impl EncodedRequest {
-    pub(super) fn new(bundle: &Bytes, layout: &BundleLayout, epoch: u64, uses_policies: bool) -> Self {
-        let body = ValidateRequest { epoch, bundle: bundle.clone(), uses_policies }.encode();
-        Self { body, digest: layout.digest(), transaction_count: layout.members().len(), epoch, uses_policies }
+    pub(super) fn new(bundle: &Bytes, layout: &BundleLayout, epoch: u64, format: BundleFormat) -> Self {
+        let body = ValidateRequest { epoch, bundle: bundle.clone(), format }.encode();
+        Self { body, digest: layout.digest(), transaction_count: layout.members().len(), epoch, format }
     }
 
     /// Creates a probe request with an empty bundle. A valid certificate in reply shows that the validator is running,
     /// holds its key and supports the request version.
-    pub(super) fn probe(epoch: u64, limits: &Limits, uses_policies: bool) -> Self {
+    pub(super) fn probe(epoch: u64, limits: &Limits, format: BundleFormat) -> Self {
         let bundle = Bytes::from(BundleBuilder::new().finish());
         let layout = BundleLayout::read(&bundle, limits).expect("an empty bundle is a bundle");
-        Self::new(&bundle, &layout, epoch, uses_policies)
+        Self::new(&bundle, &layout, epoch, format)
     }
 }
 
@@ -56,8 +56,8 @@ pub(super) enum CallFault {
     Busy(Option<Duration>),
     /// The validator is unreachable, timed out, or sent a response that cannot be decoded.
     Failed(String),
-    /// The validator does not support the request version for signing policies.
-    PoliciesUnsupported,
+    /// The validator does not support the request's format.
+    FormatUnsupported(BundleFormat),
     /// A different validator responded at this address. This is not a Byzantine fault: addresses are reused, and
     /// announcements outlive their validators by some seconds.
     WrongValidatorResponded(Party),
@@ -74,8 +74,9 @@ pub(super) async fn send(
 ) -> Result<VerifiedReply, CallFault> {
     let body = request.body.clone();
     let reply = inner.transport.call(to, Method::Validate, body, inner.options.call_timeout).await;
-    if request.uses_policies && matches!(reply, Err(CallError::Refused { code: REFUSED_MALFORMED, .. })) {
-        return Err(CallFault::PoliciesUnsupported);
+    if request.format > BundleFormat::Plain && matches!(reply, Err(CallError::Refused { code: REFUSED_MALFORMED, .. }))
+    {
+        return Err(CallFault::FormatUnsupported(request.format));
     }
     let reply = reply.map_err(CallFault::from)?;
     if reply.len() <= INLINE_REPLY_BYTES_MAX {

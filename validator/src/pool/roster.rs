@@ -31,6 +31,7 @@ use super::backlog::Backlog;
 use super::call::CallFault;
 use super::latency::{Latencies, hedge_delay};
 use super::{PoolMetrics, PoolOptions, ValidatorState, ValidatorStatus};
+use crate::message::BundleFormat;
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault};
 use selection::ONLY_STANDBYS;
 pub(super) use selection::{Demand, Reservation, ValidatorExclusions, ValidatorSelection};
@@ -90,9 +91,8 @@ struct InstanceState {
     /// Whether the instance's latest suspension was caused by overload. An overloaded instance is still running, so it
     /// counts as able to provide certificates.
     is_overloaded: bool,
-    /// When to check next whether the instance has been upgraded. Set only while the instance does not support signing
-    /// policies.
-    next_policy_support_probe_at: Option<Instant>,
+    /// The oldest format that the instance has refused, and when to check next whether it has been upgraded.
+    refused_format_and_probe_time: Option<(BundleFormat, Instant)>,
     busy_until: Instant,
     backlog: Backlog,
     latencies: Latencies,
@@ -147,7 +147,7 @@ impl InstanceState {
             consecutive_failure_count: 0,
             consecutive_refusal_count: 0,
             is_overloaded: false,
-            next_policy_support_probe_at: None,
+            refused_format_and_probe_time: None,
             busy_until: now,
             backlog: Backlog::new(now),
             latencies: Latencies::default(),
@@ -258,7 +258,8 @@ impl ValidatorRoster {
     ) -> impl Iterator<Item = (&'a ValidatorInstance, &'a InstanceState)> {
         self.instances.iter().filter(move |(instance, member)| {
             let is_excluded_standby = excluded.excludes_standbys && member.is_standby();
-            let is_excluded_as_outdated = excluded.requires_policy_support && member.is_missing_policy_support();
+            let is_excluded_as_outdated =
+                member.refused_format().is_some_and(|format| format <= excluded.required_format);
             member.is_healthy()
                 && set.keys.contains(&instance.validator)
                 && !is_excluded_standby
@@ -451,7 +452,7 @@ impl ValidatorRoster {
         let Some(member) = self.instances.get_mut(instance) else { return };
         match result {
             // Treat a refusal as a successful probe, because it shows that the validator is running.
-            Ok(()) | Err(CallFault::Busy(_) | CallFault::PoliciesUnsupported) => {
+            Ok(()) | Err(CallFault::Busy(_) | CallFault::FormatUnsupported(_)) => {
                 tracing::info!(%validator, %address, "validator recovered");
                 member.health = InstanceHealth::Healthy;
             }

@@ -65,7 +65,7 @@ impl CertificationRound {
         set: ValidatorSet,
         policy_cost: PolicyValidationCost,
     ) -> Self {
-        let request = Arc::new(EncodedRequest::new(&bundle, &layout, set.epoch, policy_cost.uses_policies()));
+        let request = Arc::new(EncodedRequest::new(&bundle, &layout, set.epoch, policy_cost.format()));
         let work = policy_cost.total_work(layout.members().len(), bundle_size_bytes(&bundle));
         let required_count = usize::from(set.required.max(1));
         Self {
@@ -142,7 +142,7 @@ impl CertificationRound {
                 called_instances: &self.called_instances,
                 validators,
                 excludes_standbys: !self.uses_standbys,
-                requires_policy_support: self.request.uses_policies,
+                required_format: self.request.format,
             };
             let random = self.pool.random_u64();
             let mut roster = self.pool.roster();
@@ -217,7 +217,7 @@ impl CertificationRound {
             }
             Err(
                 CallFault::Failed(_)
-                | CallFault::PoliciesUnsupported
+                | CallFault::FormatUnsupported(_)
                 | CallFault::WrongValidatorResponded(_)
                 | CallFault::InvalidReply(_),
             ) => {}
@@ -236,7 +236,7 @@ impl CertificationRound {
                 called_instances: &self.called_instances,
                 validators,
                 excludes_standbys: false,
-                requires_policy_support: self.request.uses_policies,
+                required_format: self.request.format,
             };
             let found = expected + self.pool.roster().usable_validator_count(&self.validator_set, &exclusions);
             if found < self.required_certificate_count {

@@ -16,7 +16,11 @@ fn reply(verdicts: &[bool], rejected: &[u32]) -> ValidateReply {
 
 #[test]
 fn the_wire_encodings_do_not_change() {
-    let request = ValidateRequest { epoch: 0x0102, bundle: Bytes::from_static(b"\xaa\xbb"), uses_policies: false };
+    let request = ValidateRequest {
+        epoch: 0x0102,
+        bundle: Bytes::from_static(b"\xaa\xbb"),
+        format: validator::BundleFormat::Plain,
+    };
     assert_eq!(hex::encode(request.encode()), "010201000000000000aabb");
     let reply = hex::encode(reply(&[true, false, true], &[1]).encode());
     assert!(reply.starts_with(&format!("01{}{}0300000001000000050500000000000000", key(1).party(), "03".repeat(32))));
@@ -30,7 +34,8 @@ fn the_wire_encodings_do_not_change() {
 
 #[test]
 fn messages_round_trip() {
-    let request = ValidateRequest { epoch: 7, bundle: Bytes::from_static(b"bundle"), uses_policies: false };
+    let request =
+        ValidateRequest { epoch: 7, bundle: Bytes::from_static(b"bundle"), format: validator::BundleFormat::Plain };
     assert_eq!(ValidateRequest::decode(&request.encode()).unwrap(), request);
     let reply = reply(&[true, false], &[1]);
     assert_eq!(ValidateReply::decode(&reply.encode()).unwrap(), reply);

@@ -14,7 +14,9 @@ use ledger::policy::{
 use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{Body, Hash, Limits, LogTime, Party, Sequence, Signature};
 use seams::Compute;
-use validator::{PolicyValidationCost, PoolFault, PoolOptions, ValidatorPool, ValidatorState, validate_bundle};
+use validator::{
+    BundleFormat, PolicyValidationCost, PoolFault, PoolOptions, ValidatorPool, ValidatorState, validate_bundle,
+};
 
 use crate::support::{
     TestTransactionKind, address, announce, body, identity, network, options, party, pool, pool_with, submission,
@@ -113,14 +115,17 @@ async fn an_outdated_validator_gets_only_ordinary_bundles_until_it_is_upgraded()
     assert_eq!(network.call_count(&address(1)), 1);
     assert_eq!(certify_and_list_signers(&pool, &both_required, ordinary_transaction()).await.unwrap().len(), 2);
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(pool.addresses_without_policy_support(&one_required), [address(1)]);
+    assert_eq!(pool.outdated_validators(&one_required), [(address(1), BundleFormat::Policies)]);
     assert!(pool.status().iter().all(|validator| validator.state == ValidatorState::Healthy));
-    assert_eq!([&one_required, &both_required].map(|set| pool.is_missing_policy_support(set)), [false, true]);
+    assert_eq!(
+        [&one_required, &both_required].map(|set| pool.lacks_support_for(BundleFormat::Policies, set)),
+        [false, true]
+    );
     assert!(certify_and_list_signers(&pool, &both_required, policy_transaction(1)).await.is_err());
 
     network.update_endpoint(&address(1), |endpoint| endpoint.tamper_request = None);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert!(pool.addresses_without_policy_support(&one_required).is_empty());
+    assert!(pool.outdated_validators(&one_required).is_empty());
     assert_eq!(certify_and_list_signers(&pool, &both_required, policy_transaction(1)).await.unwrap().len(), 2);
 }
 

@@ -22,7 +22,7 @@ fn expect_refusal(result: Result<Bytes, CallError>) -> (u16, String, Option<Dura
 async fn the_service_returns_a_valid_certificate_for_the_requested_epoch() {
     let (bundle, layout) = small_bundle();
     let service = service(1);
-    let request = ValidateRequest { epoch: 4, bundle, uses_policies: false }.encode();
+    let request = ValidateRequest { epoch: 4, bundle, format: validator::BundleFormat::Plain }.encode();
     let reply = ValidateReply::decode(&service.handle(Method::Validate, request).await.unwrap()).unwrap();
     let certificates = [reply.certificate.clone()];
     let verdicts = validator_set(4, 1, &[1]).admit(&layout.digest(), 3, &certificates).unwrap();
@@ -43,7 +43,8 @@ async fn the_service_returns_a_valid_certificate_for_the_requested_epoch() {
 
 #[tokio::test]
 async fn a_bundle_of_another_ledger_is_refused() {
-    let request = ValidateRequest { epoch: 4, bundle: small_bundle().0, uses_policies: false }.encode();
+    let request =
+        ValidateRequest { epoch: 4, bundle: small_bundle().0, format: validator::BundleFormat::Plain }.encode();
     let own_ledger = crate::support::identity();
     let other = ledger::check::LedgerIdentity { cluster: ledger::ClusterId::of_name("another"), ..own_ledger };
     let (code, message, _) =
@@ -59,7 +60,9 @@ async fn an_unreadable_request_is_refused_with_the_reason() {
     let (code, message, retry_after) = expect_refusal(service.validate(Bytes::from_static(&[9])).await);
     assert_eq!((code, retry_after), (REFUSED_MALFORMED, None));
     assert!(message.contains("version 9"), "{message}");
-    let request = ValidateRequest { epoch: 0, bundle: Bytes::from_static(&[1, 1, 0]), uses_policies: false }.encode();
+    let request =
+        ValidateRequest { epoch: 0, bundle: Bytes::from_static(&[1, 1, 0]), format: validator::BundleFormat::Plain }
+            .encode();
     let (code, message, _) = expect_refusal(service.validate(request).await);
     assert_eq!(code, REFUSED_MALFORMED);
     assert!(message.contains("unexpected end of data"), "{message}");
@@ -99,12 +102,12 @@ async fn requests_beyond_the_limit_are_refused_until_a_permit_is_free() {
         ..ServiceOptions::default()
     };
     let service = ValidatorService::new(options, identity(), Limits::V1, key(1), compute.clone());
-    let small = ValidateRequest { epoch: 0, bundle: small_bundle().0, uses_policies: false }.encode();
+    let small = ValidateRequest { epoch: 0, bundle: small_bundle().0, format: validator::BundleFormat::Plain }.encode();
     assert!(poll!(Box::pin(service.validate(small))).is_ready(), "a small bundle needs no other thread");
     let request = ValidateRequest {
         epoch: 0,
         bundle: bundle(&vec![vec![TestTransactionKind::Valid]; 100]).0,
-        uses_policies: false,
+        format: validator::BundleFormat::Plain,
     }
     .encode();
     let mut first = Box::pin(service.validate(request.clone()));
@@ -128,7 +131,7 @@ async fn the_benchmark_delay_applies_to_one_response_at_a_time() {
     let options = ServiceOptions { simulated_delay_per_transaction: wait_per_transaction, ..ServiceOptions::default() };
     let service = ValidatorService::new(options, identity(), Limits::V1, key(1), Arc::new(Inline));
     let (bundle, layout) = small_bundle();
-    let request = ValidateRequest { epoch: 0, bundle, uses_policies: false }.encode();
+    let request = ValidateRequest { epoch: 0, bundle, format: validator::BundleFormat::Plain }.encode();
     let began = tokio::time::Instant::now();
     let both = tokio::join!(service.validate(request.clone()), service.validate(request));
     assert_eq!((both.0.is_ok(), both.1), (true, both.0));

@@ -110,7 +110,8 @@ impl PolicyModel {
         let (change, signatures) = (&signed.change, &signed.signatures);
         let current = self.state_at(&change.party, since);
         require(change.previous == current.map(|state| state.id), "it changes a policy that is not in force")?;
-        let old = current.map_or_else(|| Policy::single(change.party.into()), |state| state.policy.clone());
+        let old = current
+            .map_or_else(|| Policy::single(checker::controls::founding_key(signed)), |state| state.policy.clone());
         let mut involved = policy_keys(&old);
         if let Some(new) = change.action.policy() {
             check_limits(new)?;

@@ -62,8 +62,12 @@ impl Attacker {
     }
 
     async fn request_honest_certificate(&self, bundle: &[u8], set: &ValidatorSet) -> Option<Certificate> {
-        let request =
-            ValidateRequest { epoch: set.epoch, bundle: bundle.to_vec().into(), uses_policies: false }.encode();
+        let request = ValidateRequest {
+            epoch: set.epoch,
+            bundle: bundle.to_vec().into(),
+            format: validator::BundleFormat::Plain,
+        }
+        .encode();
         let request = ValidateRequest::with_ledger_prefix(&self.cluster.identity(), &request);
         let transport = self.network.endpoint(self.address.clone());
         let response =

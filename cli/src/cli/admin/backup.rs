@@ -1,4 +1,4 @@
-//! `seriatim admin backup`: copies the ledger from a running node.
+//! `seriatim backup create`: copies the ledger from a running node.
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -129,7 +129,7 @@ fn format_backup_summary(manifest: &BackupManifest, arguments: &BackupArguments)
     let (head, origin) = (manifest.head(), manifest.origin());
     format!(
         "the backup of ledger \"{}\" is in {}\n  from node {} ({}), at {}\n  {} transactions, batch {}, head {}\n  {} files, \
-         {} bytes\nverify it before you rely on it: seriatim verify backup {}",
+         {} bytes\nverify it before you rely on it: seriatim backup verify {}",
         manifest.cluster_name(),
         arguments.directory.display(),
         origin.node,

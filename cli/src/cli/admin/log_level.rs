@@ -43,6 +43,9 @@ pub(super) async fn run(endpoints: &Endpoints, arguments: LogLevelArguments) -> 
     if let Some(Err(problem)) = levels.first().filter(|_| levels.iter().all(Result::is_err)) {
         return Err(problem.clone());
     }
+    if let Some(warning) = arguments.level.as_deref().and_then(service::telemetry::unknown_target_warning) {
+        eprintln!("warning: {}", client::visible_text(&warning));
+    }
     let describe = |((process, _), level): ((String, String), Result<String, Problem>)| match level {
         Ok(level) => (json!({ "process": process, "level": level }), vec![process, level]),
         Err(problem) => (

@@ -19,7 +19,7 @@ use super::governors::{certificate_warning, governance_report};
 use crate::cli::endpoints::{
     AdminConnection, Endpoints, LedgerConnection, WAIT_MESSAGE_DELAY, map_unknown_outcome_to_unreachable, request_node,
 };
-use crate::cli::text::{CommandOutput, format_columns, format_size};
+use crate::cli::text::{CommandOutput, format_columns, format_count, format_micros, format_size};
 
 /// How long a member may take to send its status before it is shown as unreachable.
 const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +30,6 @@ Terms in the output:
   APPLIED       the last Raft log entry that the node has applied
   LIVE          the number of unspent outputs
   LOG, LEDGER   the disk space of the Raft log and of the ledger's state
-  guards        protection against unknown peers and rolled-back disks
   incarnation   identifies the cluster, and changes when a backup is restored
   scrub         the background check of files against their checksums
   epoch         the number of configuration changes
@@ -223,7 +222,7 @@ fn status_text(
         });
     }
     let mut text = format_columns(&table);
-    text.push_str(&format!("\n\n{}\n{governance}", peer_protection_text(contacted_node)));
+    text.push_str(&format!("\n\n{}", availability_text(statuses)));
     let warnings: BTreeSet<&String> =
         statuses.iter().flat_map(|(_, status)| status).flat_map(|it| &it.warnings).collect();
     let shortages: Vec<String> =
@@ -231,13 +230,13 @@ fn status_text(
     for warning in warnings.into_iter().chain(&shortages) {
         text.push_str(&format!("\n\nWARNING: {warning}"));
     }
+    text.push_str(&format!("\n\n{}\n{governance}", peer_protection_text(contacted_node)));
     text.push_str(&format!(
         "\n\n{}",
         super::scrub::format_last_scrub_times(statuses.iter().flat_map(|(_, status)| status))
     ));
     for status in statuses.iter().flat_map(|(_, status)| status).filter(|status| !status.round_trips.is_empty()) {
-        let describe =
-            |it: &wire::RoundTrip| format!("{}.{} ms to node {}", it.micros / 1_000, it.micros / 100 % 10, it.node);
+        let describe = |it: &wire::RoundTrip| format!("{} to node {}", format_micros(it.micros), it.node);
         let times: Vec<String> = status.round_trips.iter().map(describe).collect();
         text.push_str(&format!("\nround trips from node {}: {}", status.node, times.join(", ")));
     }
@@ -247,7 +246,7 @@ fn status_text(
     let retention =
         contacted_node.keep_history_ms.map(|keep| humantime::format_duration(Duration::from_millis(keep)).to_string());
     let retention = retention.unwrap_or("ever".to_owned());
-    text.push_str(&format!("\n\nhistory: from batch {}, kept for {retention}", contacted_node.earliest_batch));
+    text.push_str(&format!("\n\nhistory: from batch {}, retained for {retention}", contacted_node.earliest_batch));
     text.push_str(&format!("\nreferences: {}", reference_retention_text(contacted_node)));
     text.extend(pruning_text(contacted_node).map(|pruning| format!("\npruning: {pruning}")));
     text.push_str(match contacted_node.is_private {
@@ -261,8 +260,8 @@ fn status_text(
     );
     let Some(set) = &contacted_node.validators else { return text };
     text.push_str(&format!(
-        "\n\nvalidators: {} keys, {} required, epoch {} (as node {} sees them)\n",
-        set.keys.len(),
+        "\n\nvalidators: {}, {} required, epoch {} (as node {} sees them)\n",
+        format_count(set.keys.len(), "key"),
         set.required,
         set.epoch,
         contacted_node.node
@@ -285,6 +284,19 @@ fn status_text(
     let proofs = contacted_node.proofs.as_ref().and_then(|proofs| ProofStatus::try_from(proofs).ok());
     text + &proofs.map_or_else(String::new, |proofs| proofs_text(&proofs))
         + &contacted_node.coverage.as_ref().map_or_else(String::new, coverage_text)
+}
+
+/// Says whether the cluster can settle transactions. It avoids the words of the table, which scripts count.
+fn availability_text(statuses: &[(wire::Member, Result<wire::NodeStatus, Problem>)]) -> String {
+    let voters: Vec<_> = statuses.iter().filter(|(member, _)| member.voter).map(|(_, status)| status).collect();
+    let (responses, total) = (voters.iter().copied().flatten(), format_count(voters.len(), "voting node"));
+    match responses.clone().filter(|status| status.health == Health::Ready.to_string()).count() {
+        count if count <= voters.len() / 2 => {
+            format!("The cluster may be UNAVAILABLE: {} of {total} up, and no majority can serve.", responses.count())
+        }
+        count if count < voters.len() => format!("The cluster is available, but DEGRADED: {count} of {total} up."),
+        count => format!("The cluster is available: {count} of {total} up."),
+    }
 }
 
 fn coverage_text(coverage: &wire::Coverage) -> String {
@@ -329,25 +341,25 @@ fn reference_retention_text(status: &wire::NodeStatus) -> String {
         }
         None => "for ever".to_owned(),
     };
-    let Some(pruned) = status.forgotten_references else { return format!("remembered {period}") };
+    let Some(pruned) = status.forgotten_references else { return format!("retained {period}") };
     let pruned_until = humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(pruned.until_ms));
-    format!("remembered {period}; FORGOTTEN before batch {} ({pruned_until})", pruned.before_batch)
+    format!("retained {period}; PRUNED before batch {} ({pruned_until})", pruned.before_batch)
 }
 
 /// Formats the status line that shows whether the protection against unknown peers and rolled-back disks is active, and
 /// since which batch.
 fn peer_protection_text(status: &wire::NodeStatus) -> String {
-    const PEER_PROTECTION_LABEL: &str = "guards against strangers and old disks";
+    const PEER_PROTECTION_LABEL: &str = "guards against unknown peers and rolled-back disks";
     match status.incarnation_first_batch {
         0 if status.protocol >= u32::from(Protocol::REGISTRY.number()) => {
-            format!("{PEER_PROTECTION_LABEL}: in force once there is a leader")
+            format!("{PEER_PROTECTION_LABEL}: active once there is a leader")
         }
         0 => format!(
-            "{PEER_PROTECTION_LABEL}: NOT in force before protocol {} (`seriatim admin raise-protocol`)",
+            "{PEER_PROTECTION_LABEL}: NOT active before protocol {} (`seriatim admin raise-protocol`)",
             Protocol::REGISTRY
         ),
         batch => format!(
-            "{PEER_PROTECTION_LABEL}: in force from batch {batch}, incarnation {}",
+            "{PEER_PROTECTION_LABEL}: active from batch {batch}, incarnation {}",
             hex::encode(&status.incarnation)
         ),
     }
@@ -362,8 +374,8 @@ fn proofs_text(proofs: &ProofStatus) -> String {
         }
     }
     text.push_str(&format!(
-        "\n\nprovers: {} keys, {} must agree; attested up to batch {}\n",
-        proofs.provers.len(),
+        "\n\nprovers: {}, {} must agree; attested up to batch {}\n",
+        format_count(proofs.provers.len(), "key"),
         proofs.required,
         proofs.attested_batch
     ));

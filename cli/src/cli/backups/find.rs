@@ -1,4 +1,4 @@
-//! `seriatim backups find`: looks a transaction up in the archive, and writes its receipt or proof.
+//! `seriatim backup find`: looks a transaction up in the archive, and writes its receipt or proof.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -28,9 +28,9 @@ use crate::cli::output::ensure_not_key_file;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  seriatim backups find /backups/venue --reference INV-1 --proof proof.json
+  seriatim backup find /backups/venue --reference INV-1 --proof proof.json
   seriatim verify proof proof.json --trust trust.toml
-  seriatim backups find /backups/venue TRANSACTION-ID --receipt receipt.json
+  seriatim backup find /backups/venue TRANSACTION-ID --receipt receipt.json
 
 See docs/runbooks/archive.md.")]
 pub(in crate::cli) struct FindArguments {
@@ -59,7 +59,7 @@ pub(in crate::cli) struct FindArguments {
     endpoints: Endpoints,
 }
 
-/// The transactions that `seriatim backups find` found in the archive, in log order.
+/// The transactions that `seriatim backup find` found in the archive, in log order.
 struct SearchResult {
     /// The id of the settlement that the transactions belong to, if there is exactly one.
     settlement_id: Option<Hash>,

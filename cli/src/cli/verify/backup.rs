@@ -1,4 +1,4 @@
-//! `seriatim verify backup`: checks that a backup is complete and consistent, without a running node.
+//! `seriatim backup verify`: checks that a backup is complete and consistent, without a running node.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,6 +14,7 @@ use super::parse_file;
 use super::trust::{TrustAssumptions, TrustFileArgument};
 use crate::cli::backups::{RecoveryArguments, backup_error, format_log_time};
 use crate::cli::progress;
+use crate::cli::text::format_count;
 use crate::cli::trust::{check_ledger_name, print_fault};
 
 /// Verify that a backup is complete and consistent
@@ -24,9 +25,9 @@ use crate::cli::trust::{check_ledger_name, print_fault};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  seriatim verify backup /backups/monday
+  seriatim backup verify /backups/monday
   # also checks the trust file's keys and latest head
-  seriatim verify backup /backups/monday --trust trust.toml
+  seriatim backup verify /backups/monday --trust trust.toml
 
 Exit codes: 0 the backup is complete and consistent, 1 it is not. With --json, the `fault` field
 gives the reason.")]
@@ -200,7 +201,7 @@ fn format_summary(backup: &Backup, contents: &BackupContents) -> String {
         "complete: a backup of ledger \"{}\", from node {} ({}), at {}\n  \
          {} transactions, batch {}, head {}\n  \
          {} unspent outputs, which match the head's digest; history from batch {}, with {} valid signatures\n  \
-         {} validators, {} required; {} provers\n  \
+         {}, {} required; {}\n  \
          numbers of nodes used so far: {}",
         manifest.cluster_name(),
         origin.node,
@@ -212,9 +213,9 @@ fn format_summary(backup: &Backup, contents: &BackupContents) -> String {
         contents.unspent_output_count,
         contents.earliest_batch,
         contents.verified_signature_count,
-        contents.validator_count,
+        format_count(contents.validator_count, "validator"),
         contents.required_certificate_count,
-        contents.prover_count,
+        format_count(contents.prover_count, "prover"),
         used_node_ids.join(", "),
     )
 }

@@ -75,8 +75,9 @@ impl AssetSupply {
         }
     }
 
-    pub(super) fn to_text(&self) -> String {
-        let (symbol, issuer) = (self.asset.symbol, self.asset.issuer.address());
+    pub(super) fn to_text(&self, book: &client::AddressBook) -> String {
+        let name = book.name_of(&self.asset.issuer).map(|name| format!(" ({name})")).unwrap_or_default();
+        let (symbol, issuer) = (self.asset.symbol, self.asset.issuer.address() + &name);
         match self.decimals() {
             Some(decimals) => format!("{} {symbol}, issued by {issuer}", with_decimals(&self.minor_units, decimals)),
             None => format!("{} minor units of {symbol}, issued by {issuer}", self.minor_units),

@@ -13,13 +13,15 @@ use client::verdict::{
 use client::{AddressBook, InvalidProof, TrustedNodes, quoted_text, visible_text, with_decimals};
 use desk_engine::format_rfc3339;
 use ledger::books::hold::without_hold_marker_leg;
+use ledger::controls::RestrictionNotice;
 use ledger::receipt::ReceiptFault;
 use ledger::{AssetType, EventKind, Head, Leg, Party, Quantity, RecordedOutcome, SignedHead};
 use serde_json::{Value, json};
 
 use super::expectation::ExpectationArguments;
 use super::trust::TrustContext;
-use crate::cli::naming::NameFormatter;
+use crate::cli::naming::{FORCED_LABEL, NameFormatter};
+use crate::cli::text::format_count;
 
 impl KeySource for TrustContext {
     fn nodes_for(&mut self, head: &SignedHead) -> Result<TrustedNodes, String> {
@@ -194,7 +196,7 @@ impl<'a> VerificationReport<'a> {
                 format!(
                     "failed: the ledger rejected the transaction, which had no effect ({} {})",
                     reason.code(),
-                    reason.name()
+                    RestrictionNotice::name_of(reason)
                 )
             }
             (_, None) => "committed: the transaction took effect, but the file does not show what it does".to_owned(),
@@ -228,7 +230,12 @@ impl<'a> VerificationReport<'a> {
             [] => "funds returned from terms that the file does not show".to_owned(),
             legs => legs.iter().map(leg).collect::<Vec<_>>().join(", and "),
         };
-        let mut lines = vec![format!("{}: {legs}", verdict_label(settlement.state))];
+        let note = if settlement.is_forced() {
+            format!(" ({FORCED_LABEL}, without the payer's consent)")
+        } else {
+            String::new()
+        };
+        let mut lines = vec![format!("{}: {legs}{note}", verdict_label(settlement.state))];
         let terms = settlement.terms.map(|terms| format!(", terms {terms}")).unwrap_or_default();
         lines.push(format!("at {}{terms}", format_rfc3339(settlement.time)));
         lines.extend(
@@ -294,6 +301,7 @@ impl<'a> VerificationReport<'a> {
         json!({
             "id": settlement.id.to_string(),
             "state": settlement.state.name(),
+            "forced": settlement.is_forced(),
             "transaction": settlement.transaction.to_string(),
             "time": format_rfc3339(settlement.time),
             "terms": settlement.terms.map(|terms| terms.to_string()),
@@ -332,21 +340,28 @@ fn print_transaction(transaction: &VerifiedTransaction, ledger: &str) {
     };
     println!("proved: transaction {} {outcome}", record.transaction);
     println!(
-        "  as number {} of ledger {}, at {}",
+        "  at log position {} of ledger {}, at {}",
         record.sequence,
         quoted_text(ledger),
         format_rfc3339(record.log_time)
     );
-    println!("  in the log of {} transactions with root {}", head.size, head.log_root);
-    println!("  signed by {} of the {} named nodes", transaction.signatures, transaction.nodes.keys.len());
+    println!("  in a log of {}, with root {}", format_count(head.size, "transaction"), head.log_root);
+    println!(
+        "  signed by {} of {}",
+        transaction.signatures,
+        format_count(transaction.nodes.keys.len(), "trusted node")
+    );
     if let Some(received) = &transaction.transaction {
         match received.policy_change() {
             Some(signed) => println!("  as a change to the signing policy of {}", signed.change.party.address()),
-            None => println!("  with the signatures of all its signers ({})", received.signature_count()),
+            None => println!(
+                "  authorised by all its signers, with {}",
+                format_count(received.signature_count(), "signature")
+            ),
         }
     }
     if transaction.provers_trusted > 0 {
         let (proved_count, trusted_count) = (transaction.provers.len(), transaction.provers_trusted);
-        println!("  in a batch that {proved_count} of the {trusted_count} named provers proved");
+        println!("  attested by {proved_count} of {}", format_count(trusted_count, "trusted prover"));
     }
 }

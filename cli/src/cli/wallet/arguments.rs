@@ -9,6 +9,7 @@ use client::{DecimalAmount, ReferenceForms};
 use ledger::note::{AssetName, DECIMALS_MAX};
 use ledger::{Symbol, TermsId, TransactionId};
 
+use super::issuer::IssuerCommand;
 use super::policy::{PolicyCommand, PolicyEdit, RotateArguments};
 use super::request::RequestCommand;
 use super::settle;
@@ -79,8 +80,8 @@ pub(crate) struct WalletArguments {
     /// Confirm that amounts without a decimal point are in minor units, so that the wallet does not warn or prompt
     #[arg(long, global = true)]
     pub(super) minor_units: bool,
-    /// Do not ask for confirmation before signing a request, reapplying policy changes, or using minor units or an
-    /// unissued asset
+    /// Do not ask for confirmation before signing a request, reapplying policy changes, removing parties from an
+    /// issuer's lists, or using minor units or an unissued asset
     #[arg(long, global = true)]
     pub(super) yes: bool,
     #[command(subcommand)]
@@ -135,6 +136,8 @@ impl WalletCommand {
                 | Self::Accept { .. }
                 | Self::Reject { .. }
                 | Self::Withdraw { .. }
+                | Self::Issuer(IssuerCommand::Force(_))
+                | Self::Issuer(IssuerCommand::Control(_))
         )
     }
 
@@ -300,6 +303,9 @@ pub(super) enum WalletCommand {
     /// Show or change the keys that act for a party: m-of-n signing, recovery keys and read-only keys
     #[command(subcommand)]
     Policy(PolicyCommand),
+    /// Create an issuer with controls, freeze holders, pause assets, force transfers and list holders
+    #[command(subcommand)]
+    Issuer(IssuerCommand),
     /// Review, sign and submit a request file written by --prepare
     #[command(subcommand)]
     Request(RequestCommand),

@@ -7,6 +7,7 @@ use anyhow::Context;
 use client::holdings::CONCURRENT_LOOKUPS_MAX;
 use client::{Client, Consistency, Consumed, Update, Watch};
 use futures::{StreamExt, stream};
+use ledger::controls::Force;
 use ledger::transaction::ReceivedTransaction;
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Command, EventKind, Intent, Leg, OutcomeRecord, Party, Sequence, SettlementReference};
@@ -26,6 +27,7 @@ pub(super) struct HistoryEntry {
     references: Vec<(Party, SettlementReference)>,
     /// Whether the transaction destroys supply, or is the issuer's payment to itself that gives a redemption its reference.
     is_part_of_redemption: bool,
+    is_forced: bool,
 }
 
 /// Reads the changes to a party's holdings up to the newest batch. Returns the number of the first retained batch, and
@@ -100,6 +102,7 @@ fn history_entries_in_batch(party: Party, update: &Update) -> Vec<HistoryEntry> 
             counterparties_by_asset: BTreeMap::new(),
             references: Vec::new(),
             is_part_of_redemption: false,
+            is_forced: false,
         })
     };
     update.records.iter().filter_map(entry_of).collect()
@@ -153,6 +156,7 @@ async fn with_counterparties(client: &Client, party: Party, change: HistoryEntry
     let for_party = events.into_iter().filter(|event| event.parties().any(|participant| participant == party));
     Ok(HistoryEntry {
         is_part_of_redemption: destroys || (is_start && body.atomic.is_some()),
+        is_forced: Force::of(body).is_some(),
         counterparties_by_asset: counterparties,
         references: for_party.flat_map(|event| event.references).collect(),
         ..change
@@ -180,6 +184,8 @@ impl HistoryEntry {
             .map(|(party, reference)| format!("  {}", name_formatter.format_reference(party, reference)))
             .collect();
         let note = match (self.is_part_of_redemption, net.values().all(|quantity| *quantity == 0)) {
+            (_, true) if self.is_forced => "  (released or regrouped by the issuer)",
+            (_, false) if self.is_forced => "  (forced by the issuer)",
             (true, true) => "  (starts a redemption)",
             (true, false) => "  (redemption)",
             (false, true) => "  (only locks, releases or regroups funds)",
@@ -227,6 +233,7 @@ impl HistoryEntry {
             "time": format_log_time(self.outcome_record.log_time),
             "net": self.net_changes.iter().map(asset).collect::<Vec<_>>(),
             "references": references_json(&self.references),
+            "forced": self.is_forced,
         })
     }
 }

@@ -13,12 +13,15 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::history;
 use super::policy::UnknownChangeOutcome;
+use crate::cli::explain::Summary;
 
 /// How long an interrupted command may take to print its result. Printing can block if the output is a full pipe.
 const PRINT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a submission may take before the command prints a waiting notice. This is longer than a leader failover.
 const WAITING_NOTICE_DELAY: Duration = Duration::from_secs(5);
+const WAITING_NOTICE: &str =
+    "waiting: the cluster may have no leader or no disk space, or be held after a restore (see `seriatim status`)";
 
 /// Tracks how far a command has progressed in submitting its transaction, so that a signal handler can report it.
 /// Clones share the state.
@@ -31,6 +34,8 @@ enum SubmissionStage {
     Preparing,
     Submitted(Unresolved),
     ChangingPolicy,
+    /// The command may send several transactions, and is safe to repeat.
+    SendingRepeatable,
     /// The write has finished. The command prints the result, so the signal handler prints nothing.
     Finished,
 }
@@ -64,14 +69,17 @@ impl SubmissionProgress {
         self.schedule_waiting_notice();
     }
 
+    /// Records that a command which is safe to repeat starts to send its transactions.
+    pub(super) fn mark_sending_repeatable(&self) {
+        *self.stage() = SubmissionStage::SendingRepeatable;
+    }
+
     fn schedule_waiting_notice(&self) {
         let progress = self.clone();
         drop(tokio::spawn(async move {
             tokio::time::sleep(WAITING_NOTICE_DELAY).await;
             if progress.0.try_lock().is_some_and(|stage| !matches!(*stage, SubmissionStage::Finished)) {
-                eprintln!(
-                    "waiting: the cluster may have no leader or no disk space, or be held after a restore (see `seriatim status`)"
-                );
+                eprintln!("{WAITING_NOTICE}");
             }
         }));
     }
@@ -99,6 +107,10 @@ impl SubmissionProgress {
                 let text = format!("the command was interrupted: {UnknownChangeOutcome}");
                 (json!({ "outcome": "unknown", "detail": { "message": text, "effect": "unknown" } }), text)
             }
+            SubmissionStage::SendingRepeatable => {
+                let text = "the command was interrupted, and may have taken effect in part: run it again";
+                (json!({ "outcome": "unknown", "detail": { "message": text, "effect": "unknown" } }), text.to_owned())
+            }
             SubmissionStage::Submitted(token) => {
                 let problem = Problem::new(ProblemKind::OutcomeUnknown, "the command was interrupted");
                 let (detail, transaction) = (unknown_outcome_detail(token, &problem), token.transaction().to_string());
@@ -111,6 +123,28 @@ impl SubmissionProgress {
         drop(if as_json { writeln!(io::stdout(), "{report}") } else { writeln!(io::stderr(), "error: {text}") });
         terminate(signal)
     }
+}
+
+/// Awaits a command's first read, which precedes any submission. Explains a delay or a failure that means that the
+/// cluster has no quorum.
+pub(super) async fn first_contact<T>(mut read: impl Future<Output = anyhow::Result<T>> + Unpin) -> anyhow::Result<T> {
+    let result = match tokio::time::timeout(WAITING_NOTICE_DELAY, &mut read).await {
+        Ok(result) => result,
+        Err(_elapsed) => {
+            eprintln!("{WAITING_NOTICE}");
+            read.await
+        }
+    };
+    result.map_err(|fault| {
+        use ProblemKind::{NoLeader, OutcomeUnknown, StaleRead, Timeout};
+        let kind = fault.chain().find_map(|cause| cause.downcast_ref::<Problem>()).map(|problem| problem.kind);
+        let summary = "the cluster has no leader or does not respond, so nothing was read or submitted. It needs a \
+                       majority of its nodes: check `seriatim status`, and run the command again";
+        match matches!(kind, Some(NoLeader | OutcomeUnknown | StaleRead | Timeout)) {
+            true => fault.context(Summary(summary.to_owned())),
+            false => fault,
+        }
+    })
 }
 
 /// Builds the JSON `detail` field for a transaction whose outcome is unknown.

@@ -238,6 +238,11 @@ impl Keyring {
         effective_policy(&self.policy_status)
     }
 
+    /// The keys of `--sign-with`.
+    pub(super) fn extra_key_sources(&self) -> &[KeySource] {
+        &self.files.extra_key_sources
+    }
+
     pub(super) fn stored_party_file_path(&self) -> Option<&Path> {
         self.files.stored_party_file.as_ref().map(|(path, _)| path.as_path())
     }

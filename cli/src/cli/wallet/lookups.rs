@@ -29,8 +29,10 @@ pub(super) async fn print_transaction(client: &Client, id: &TransactionId) -> an
         let pruned_until = history::format_log_time(status.forgotten_until);
         eprintln!(
             "the transaction never entered the log, or was pruned: the ledger no longer retains transactions \
-             that expired by {pruned_until}. `seriatim backups find` gets a pruned transaction from the archive"
+             that expired by {pruned_until}. `seriatim backup find` gets a pruned transaction from the archive"
         );
+    } else if status.sequenced.is_none() {
+        eprintln!("the transaction is not in the log: check its id with `seriatim wallet history`");
     }
     Ok(if status.sequenced.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -57,9 +59,10 @@ pub(super) async fn find_by_reference(
         None => ("settled", None),
     };
     if as_json {
+        let time = history::format_log_time(head.log_time);
         println!(
             "{}",
-            json!({ "status": status, "event": json::event(&event), "time": history::format_log_time(head.log_time) })
+            json!({ "status": status, "event": json::event(&event), "time": time, "forced": event.is_forced() })
         );
     } else {
         let name_formatter = NameFormatter::for_assets(client, book, event.legs.iter().map(|leg| leg.asset)).await?;

@@ -438,7 +438,7 @@ impl WalletSession {
     }
 }
 
-async fn submit(client: &Client, signed: &SignedPolicyChange) -> anyhow::Result<PolicyStatus> {
+pub(super) async fn submit(client: &Client, signed: &SignedPolicyChange) -> anyhow::Result<PolicyStatus> {
     let problem = match client.relay_policy_change(signed).await {
         Ok(ChangeOutcome::Applied(status)) => return Ok(status),
         Ok(ChangeOutcome::Refused(refusal)) => return Err(refusal.into()),

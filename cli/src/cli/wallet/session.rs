@@ -9,10 +9,11 @@ use anyhow::{Context, bail};
 use client::strategy::Request;
 use client::write::{Content, Write};
 use client::{
-    Account, AccountFault, AddressBook, Client, Consistency, DecimalAmount, NameFault, Outcome, Proposal, Signer,
-    Total, with_decimals,
+    Account, AddressBook, Client, Consistency, DecimalAmount, NameFault, Outcome, Proposal, Signer, Total,
+    with_decimals,
 };
 use ledger::books::hold::without_hold_marker_leg;
+use ledger::controls::{Flag, RestrictionNotice};
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Command, Contract, EventKind, Leg, LogTime, Party, Quantity, Rejection, Terms, TermsId};
 use seams::saturating;
@@ -21,9 +22,11 @@ use tokio::task::spawn_blocking;
 
 use super::arguments::{ReferenceOption, WalletCommand};
 use super::interruption::{SubmissionProgress, unknown_outcome_detail, unknown_outcome_text};
+use super::issuer::IssuerCommand;
 use super::keyring::Keyring;
 use super::request::{RecordingSigner, RequestedOperation};
 use super::{history, proposals};
+use crate::cli::explain::Summary;
 use crate::cli::naming::{NameFormatter, fetch_asset_description};
 use crate::cli::output::confirm;
 
@@ -87,6 +90,7 @@ impl WalletSession {
             | WalletCommand::Rotate(_)
             | WalletCommand::Policy(_)
             | WalletCommand::Request(_)
+            | WalletCommand::Issuer(IssuerCommand::Create(_) | IssuerCommand::Powers { .. } | IssuerCommand::Read(_))
             | WalletCommand::Proof { .. }
             | WalletCommand::Receipt { .. } => Ok(ExitCode::SUCCESS),
             WalletCommand::Balance => self.print_balances().await,
@@ -144,7 +148,7 @@ impl WalletSession {
                 let write = Write::accept(proposal.clone(), &self.keys.party(), self.client.now());
                 let outcome = self.write(write, &reference_option).await?;
                 let code = self.print_outcome(&outcome, None)?;
-                self.print_legs("settled", &outcome, &proposal.terms).await;
+                self.print_legs("settled", &outcome, &proposal.terms.legs).await;
                 Ok(code)
             }
             WalletCommand::Reject { terms } => {
@@ -164,6 +168,8 @@ impl WalletSession {
                 )
             }
             WalletCommand::Swap(command) => Box::pin(self.swap(command)).await,
+            WalletCommand::Issuer(IssuerCommand::Control(command)) => Box::pin(self.control(command)).await,
+            WalletCommand::Issuer(IssuerCommand::Force(arguments)) => Box::pin(self.force(arguments)).await,
             WalletCommand::History => self.print_history().await,
         }
     }
@@ -198,9 +204,17 @@ impl WalletSession {
     /// has decimals, because scripts rely on that.
     async fn resolve_quantity(&self, amount: &DecimalAmount, asset: &AssetType) -> anyhow::Result<Quantity> {
         let decimals = fetch_asset_description(&self.client, asset).await?.map(|described| described.decimals);
-        let quantity = amount
-            .quantity(decimals.filter(|_| amount.has_point()))
-            .with_context(|| format!("the amount of {}", asset.symbol))?;
+        let quantity = amount.quantity(decimals.filter(|_| amount.has_point()));
+        let mut quantity = quantity.with_context(|| format!("the amount of {}", asset.symbol));
+        if decimals.is_none() && amount.has_point() && asset.issuer == self.keys.party() {
+            quantity = quantity.context(Summary(format!(
+                "{0} means this party's own asset, which is not described and so has no decimals. Check the symbol, \
+                 which is case-sensitive, or write {0}@ISSUER. For your own asset, first run `seriatim wallet \
+                 describe`, or write minor units, without points and commas",
+                asset.symbol
+            )));
+        }
+        let quantity = quantity?;
         if let Some(decimals @ 1..) = decimals.filter(|_| self.should_warn_of_minor_unit_amounts && !amount.has_point())
         {
             let (exact, symbol) = (with_decimals(&quantity, decimals), asset.symbol);
@@ -240,7 +254,8 @@ impl WalletSession {
 
     async fn print_balances(&self) -> anyhow::Result<ExitCode> {
         let mut balances = std::collections::BTreeMap::<AssetType, (Total, Total, usize)>::new();
-        for output in self.client.all_holdings(&self.keys.party()).await? {
+        let outputs = self.client.all_holdings(&self.keys.party()).await?;
+        for output in outputs.into_iter().filter(|output| Flag::of(&output.contract).is_none()) {
             let (free, allocated, positions) = balances.entry(output.contract.asset()).or_default();
             match output.contract {
                 Contract::Position(position) => {
@@ -255,19 +270,26 @@ impl WalletSession {
             NameFormatter::for_assets(&self.client, &self.address_book, balances.keys().copied()).await?;
         let mut rows = Vec::new();
         for (&asset, &(free, allocated, positions)) in &balances {
+            let restriction = self.client.restriction(&asset, self.keys.party()).await?;
             if self.is_json_output {
-                rows.push(json!({
+                let mut row = json!({
                     "asset": asset.to_string(),
                     "free": free.to_string(),
                     "allocated": allocated.to_string(),
                     "positions": positions,
                     "name": name_formatter.description(&asset).map(|described| described.name.as_str()),
                     "decimals": name_formatter.description(&asset).map(|described| described.decimals),
-                }));
+                });
+                restriction.into_iter().for_each(|restriction| row["restriction"] = restriction.name().into());
+                rows.push(row);
             } else {
                 let (free, allocated) =
                     (name_formatter.format_quantity(&asset, &free), name_formatter.format_quantity(&asset, &allocated));
-                println!("{free:>24}  {}   ({allocated} locked to proposals)", name_formatter.format_asset(&asset));
+                let note = restriction.map(|restriction| format!("   {restriction}")).unwrap_or_default();
+                println!(
+                    "{free:>24}  {}   ({allocated} locked to proposals){note}",
+                    name_formatter.format_asset(&asset)
+                );
             }
         }
         if self.is_json_output {
@@ -293,7 +315,10 @@ impl WalletSession {
                 self.client.prepare_command(Command::Transfer { asset, from, to, quantity }, reference).await?;
             return self.prepare_request(RequestedOperation::Transactions(vec![command.body().clone()])).await;
         }
-        self.print_outcome(&self.write(Write::pay(leg), reference_option).await?, None)
+        let outcome = self.write(Write::pay(leg), reference_option).await?;
+        let code = self.print_outcome(&outcome, None)?;
+        self.print_legs("settled", &outcome, &[leg]).await;
+        Ok(code)
     }
 
     async fn propose(
@@ -320,7 +345,7 @@ impl WalletSession {
             println!("terms {}", terms.id());
         }
         let code = self.print_outcome(&outcome, Some(&terms))?;
-        self.print_legs("proposed", &outcome, &terms).await;
+        self.print_legs("proposed", &outcome, &terms.legs).await;
         Ok(code)
     }
 
@@ -333,16 +358,13 @@ impl WalletSession {
     }
 
     /// Lists the legs of a committed transaction on standard error, because scripts parse the standard output.
-    async fn print_legs(&self, verb: &str, outcome: &Outcome, terms: &Terms) {
+    pub(super) async fn print_legs(&self, verb: &str, outcome: &Outcome, legs: &[Leg]) {
         if let (Outcome::Committed { record, .. }, false) = (outcome, self.is_json_output)
             && let Ok(naming) =
-                NameFormatter::for_assets(&self.client, &self.address_book, terms.legs.iter().map(|leg| leg.asset))
-                    .await
+                NameFormatter::for_assets(&self.client, &self.address_book, legs.iter().map(|leg| leg.asset)).await
         {
-            let legs: String = without_hold_marker_leg(&terms.legs)
-                .iter()
-                .map(|leg| format!("\n    {}", naming.format_leg(leg)))
-                .collect();
+            let legs: String =
+                without_hold_marker_leg(legs).iter().map(|leg| format!("\n    {}", naming.format_leg(leg))).collect();
             eprintln!("{verb} at log position {}:{legs}", record.sequence);
         }
     }
@@ -350,6 +372,10 @@ impl WalletSession {
     /// Warns if the asset has never been issued, and asks for confirmation in a terminal. This is not an error, because
     /// a script may propose a trade before the asset is issued.
     pub(super) async fn check_asset_to_receive(&self, asset: &AssetType) -> anyhow::Result<()> {
+        if let Some(powers) = ledger::controls::Powers::of(&asset.issuer).filter(|_| asset.issuer != self.keys.party())
+        {
+            eprintln!("note: the issuer of {} {}", asset.symbol, super::issuer::powers_text(powers));
+        }
         if asset.issuer == self.keys.party() {
             eprintln!("{asset} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER");
         }
@@ -393,7 +419,7 @@ impl WalletSession {
         self.submission_progress.finish();
         let (status_name, detail) = match outcome {
             Outcome::Committed { record, .. } => ("committed", json::record(record)),
-            Outcome::Rejected { rejection, .. } => ("rejected", json::rejection(rejection)),
+            Outcome::Rejected { rejection, .. } => ("rejected", rejection_json(rejection)),
             Outcome::Refused { problem } => ("refused", json::problem(problem)),
             Outcome::Unknown { token, problem } => ("unknown", unknown_outcome_detail(token, problem)),
         };
@@ -435,7 +461,8 @@ impl WalletSession {
                 )
             }
             Outcome::Rejected { rejection, .. } => {
-                bail!("rejected: {rejection}. Run `seriatim explain {}` for advice", rejection.code())
+                let advice = proto::problem::explain_rejection(rejection).map_or("", |entry| entry.advice);
+                bail!("rejected: {rejection}\n  What to do: {advice}")
             }
             Outcome::Refused { problem } => bail!("nothing happened: {problem}"),
             Outcome::Unknown { token, problem } => bail!(unknown_outcome_text(token, problem)),
@@ -443,23 +470,10 @@ impl WalletSession {
     }
 }
 
-/// Adds context to an insufficient-funds error: the required assets, and any assets of the party with the same symbol
-/// but another issuer.
-pub(super) fn explain_shortage(account: &Account, needed: &[AssetType], fault: AccountFault) -> anyhow::Error {
-    let AccountFault::Shortage(shortage) = fault else { return fault.into() };
-    let (wallet, party) = (account.wallet(), account.party());
-    let needed_names: Vec<String> = needed.iter().map(ToString::to_string).collect();
-    let has_same_symbol = |same_symbol_assets: &AssetType| {
-        !needed.contains(same_symbol_assets) && needed.iter().any(|asset| asset.symbol == same_symbol_assets.symbol)
-    };
-    let same_symbol_assets: Vec<String> =
-        wallet.assets(&party).into_iter().filter(has_same_symbol).map(|asset| asset.to_string()).collect();
-    let hint = if same_symbol_assets.is_empty() {
-        String::new()
-    } else {
-        format!("; this party has {}", same_symbol_assets.join(" and "))
-    };
-    anyhow::Error::new(shortage).context(format!("the party cannot pay with {}{hint}", needed_names.join(" and ")))
+fn rejection_json(rejection: &Rejection) -> Value {
+    let Some(notice) = RestrictionNotice::of(rejection) else { return json::rejection(rejection) };
+    let (name, advice) = (RestrictionNotice::NAME, RestrictionNotice::ADVICE);
+    json!({ "code": rejection.code(), "name": name, "evidence": {}, "meaning": notice.to_string(), "advice": advice })
 }
 
 /// The allocations that this party has locked to the terms.

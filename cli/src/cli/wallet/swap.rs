@@ -29,7 +29,7 @@ use super::arguments::ReferenceOption;
 use super::armor::would_overwrite;
 use super::history;
 use super::request::{RequestedOperation, SigningRequest};
-use super::session::{WalletSession, explain_shortage};
+use super::session::WalletSession;
 use crate::cli::naming::NameFormatter;
 use crate::cli::output::confirm;
 use arguments::{CountersignArguments, ExpectedSwapOption, OfferArguments};
@@ -315,7 +315,9 @@ impl WalletSession {
         }
         self.check_for_conflict(&outcome, &body).await?;
         outcome.rejection().into_iter().for_each(outcome::explain_spent_input);
-        self.print_outcome(&outcome, Some(offer.terms()))
+        let code = self.print_outcome(&outcome, Some(offer.terms()))?;
+        self.print_legs("settled", &outcome, &offer.terms().legs).await;
+        Ok(code)
     }
 
     /// Builds the legs of a swap from command-line arguments.
@@ -379,7 +381,9 @@ impl WalletSession {
         let valid_until = offer.valid_until();
         if self.client.now() >= valid_until {
             let fault = anyhow::Error::new(SwapFault::Expired { valid_until });
-            return Err(fault.context(format!("the offer expired at {}", history::format_log_time(valid_until))));
+            let cause = format!("the offer expired at {}", history::format_log_time(valid_until));
+            let summary = format!("{cause}, so nothing was signed. The offering party must make it again");
+            return Err(fault.context(cause).context(crate::cli::explain::Summary(summary)));
         }
         Ok(())
     }
@@ -394,8 +398,10 @@ impl WalletSession {
         self.require_unused_reference(&reference_option, &content).await?;
         let account = self.open_account_with_reference(&reference_option).await?;
         let Leg { payer, asset, quantity, .. } = swap_legs.outgoing;
-        let claims = account.claim_for_swap(asset, quantity).await;
-        let claims = claims.map_err(|fault| explain_shortage(&account, &[asset], fault))?;
+        let claims = match account.claim_for_swap(asset, quantity).await {
+            Ok(claims) => claims,
+            Err(fault) => return Err(self.explain_shortage(&account, &[asset], fault).await),
+        };
         Ok(SwapShare::new(
             payer,
             claims.iter().flat_map(Claim::outputs),

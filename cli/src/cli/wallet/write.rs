@@ -1,13 +1,14 @@
 //! Makes a wallet command's write at most once per reference, and tells a repeat from a conflict.
 
 use client::write::{Content, FirstStep, Write, WriteSteps, at_most_once, look_up_reference};
-use client::{Account, Outcome, ReferenceForms};
+use client::{Account, AccountFault, Outcome, ReferenceForms, Shortage, quoted_text};
 use desk_engine::EngineError;
 use ledger::{AssetType, Body, Note, Rejection, Sequence, SettlementEvent, TransactionId};
 
 use super::arguments::ReferenceOption;
 use super::lookups::pruned_references_warning;
-use super::session::{WalletSession, explain_shortage};
+use super::session::WalletSession;
+use crate::cli::explain::Summary;
 use crate::cli::naming::NameFormatter;
 
 /// An attempt that was rejected as a duplicate, or that failed without an outcome.
@@ -31,7 +32,7 @@ impl WriteSteps for WalletWrite<'_> {
             Err(fault) => {
                 let funds = self.write.required_funds(&account.party()).unwrap_or_default();
                 let assets: Vec<AssetType> = funds.into_iter().map(|(asset, _)| asset).collect();
-                Err(Err(explain_shortage(&account, &assets, fault)))
+                Err(Err(self.session.explain_shortage(&account, &assets, fault).await))
             }
         }
     }
@@ -57,6 +58,39 @@ impl WalletSession {
         Box::pin(at_most_once(&mut steps, FirstStep::LookUp)).await.or_else(|failure| failure)
     }
 
+    /// Adds context to an insufficient-funds error: the required assets, and any assets of the party with the same
+    /// symbol but another issuer.
+    pub(super) async fn explain_shortage(
+        &self,
+        account: &Account,
+        needed: &[AssetType],
+        fault: AccountFault,
+    ) -> anyhow::Error {
+        let AccountFault::Shortage(shortage) = fault else { return fault.into() };
+        let mut namesakes = account.wallet().assets(&account.party());
+        namesakes.retain(|held| !needed.contains(held) && needed.iter().any(|asset| asset.symbol == held.symbol));
+        let list = |assets: Vec<String>| assets.join(" and ");
+        let mut context =
+            format!("the party cannot pay with {}", list(needed.iter().map(ToString::to_string).collect()));
+        if !namesakes.is_empty() {
+            context += &format!("; this party has {}", list(namesakes.iter().map(ToString::to_string).collect()));
+        }
+        let names = NameFormatter::for_assets(&self.client, &self.address_book, needed.iter().copied()).await;
+        let (Shortage::Insufficient { wanted, free, .. }, [asset], Ok(names)) = (&shortage, needed, names) else {
+            return anyhow::Error::new(shortage).context(context);
+        };
+        let [wanted, free] = [wanted, free].map(|quantity| names.format_quantity(asset, &quantity));
+        let remedy = match namesakes.first() {
+            Some(held) => format!("For its {} from another issuer, write {}", held.symbol, names.format_asset(held)),
+            None => "Fund the party, or reduce the amount".to_owned(),
+        };
+        let summary = format!(
+            "the party cannot pay {wanted} {}, because it has {free} available. {remedy}",
+            names.format_asset(asset)
+        );
+        anyhow::Error::new(shortage).context(context).context(Summary(summary))
+    }
+
     /// Opens the party's account and attaches the `--reference` value, if given, to its operations.
     pub(super) async fn open_account_with_reference(&self, option: &ReferenceOption) -> anyhow::Result<Account> {
         let reference = option.for_new()?;
@@ -71,8 +105,10 @@ impl WalletSession {
         content: &Content,
     ) -> anyhow::Result<()> {
         let Some(reference) = &option.reference else { return Ok(()) };
-        let repeat = self.find_repeat(reference, content).await?;
-        repeat.map_or(Ok(()), |winner| Err(Rejection::NoteRepeated { note: 0, winner }.into()))
+        let Some(winner) = self.find_repeat(reference, content).await? else { return Ok(()) };
+        let reference = quoted_text(reference.as_written().as_str());
+        let summary = format!("already done: {reference} committed in transaction {winner}, and was not repeated");
+        Err(anyhow::Error::new(Rejection::NoteRepeated { note: 0, winner }).context(Summary(summary)))
     }
 
     /// Fails with error 419 if a transaction from a file was rejected because another write has one of its references.

@@ -109,7 +109,7 @@ async fn admin_commands_show_the_cluster_status_and_change_its_configuration() {
     eventually(|| async {
         let shown = stdout_text(&run(&[&["admin", "status"][..], &endpoint_flags].concat()).await);
         let ready = shown.lines().filter(|line| line.contains("ready")).count();
-        (ready == 3 && shown.contains("in force from batch")).then_some(())
+        (ready == 3 && shown.contains("active from batch")).then_some(())
     })
     .await;
     let members_output = run(&[&["admin", "members", "--json"][..], &endpoint_flags].concat()).await;

@@ -116,12 +116,11 @@ async fn invalid_wallet_input_is_refused_with_its_cause() {
     // `CASH` without an issuer means an asset issued by the payer. Bob holds only Alice's `CASH`, so the transfer
     // fails.
     let reported = wallets.run_failing("bob", &["transfer", &alice, "1", "CASH"]).await;
-    assert!(
-        reported.contains(&format!("cannot pay with CASH@{bob}; this party has CASH@{alice}: 400 Insufficient: ")),
-        "{reported}"
+    let remedy = format!("For its CASH from another issuer, write CASH@{alice} (400 Insufficient)");
+    assert_eq!(
+        reported,
+        format!("seriatim: the party cannot pay 1 CASH@{bob}, because it has 0 available. {remedy}\n")
     );
-    assert!(reported.contains("0 free, 0 claimed (in minor units)"), "{reported}");
-    assert!(reported.contains("What to do: Fund the party"), "{reported}");
     let failed = wallets.run_command("bob", &["transfer", &alice, "1", "CASH", "--json"]).await;
     let reported: Value = serde_json::from_str(&stdout_text(&failed)).unwrap();
     assert!(!failed.status.success() && reported["outcome"] == "failed", "{reported}");
@@ -397,4 +396,40 @@ async fn a_wallet_treats_lookalike_names_and_references_as_equal() {
     for command in ["keygen", "balance"] {
         assert!(stderr_text(&wallets.run_command("Société Générale.key", &[command]).await).contains(&bank));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn admin_commands_explain_a_short_period_and_an_unknown_log_target() {
+    let cluster = TestCluster::start(1).await;
+    let endpoint = cluster.address(1).to_string();
+    let refused = stderr_text(&run(&["admin", "keep-history", "9s", "--endpoint", &endpoint]).await);
+    assert_eq!(refused, "seriatim: the period is below 10s: choose a longer one\n");
+    let dev = start_dev(&["--nodes=1", "--validators=0", "--provers=0"]).await;
+    let endpoint = dev.announcement["endpoints"][0].as_str().unwrap();
+    let changed = run(&["admin", "log-level", "nodes=debug", "--endpoint", endpoint]).await;
+    assert!(
+        changed.status.success() && stderr_text(&changed).contains("no log target starts with `nodes`"),
+        "{changed:?}"
+    );
+    assert!(tokio::task::block_in_place(|| dev.interrupt()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn the_status_and_the_wallet_explain_a_lost_quorum() {
+    let mut cluster = TestCluster::start(3).await;
+    let wallets = Wallets::for_endpoint(cluster.address(1));
+    wallets.run_ok("alice", &["keygen"]).await;
+    for (node, verdict) in [(3, "available, but DEGRADED: 2 of 3 voting nodes up"), (2, "may be UNAVAILABLE: 1 of 3")] {
+        cluster.stop_node(node).await;
+        eventually(|| async { stdout_text(&run(&["status", "--endpoint", &wallets.endpoint]).await).find(verdict) })
+            .await;
+    }
+    let mut issue =
+        tokio::process::Command::from(seriatim(&["wallet", "issue", "CASH", "1", "--endpoint", &wallets.endpoint]));
+    let reported = stderr_text(&issue.args(["--key", &wallets.key_path("alice")]).output().await.unwrap());
+    assert!(
+        reported.starts_with("waiting: ") && reported.contains("so nothing was read or submitted"),
+        "{reported}"
+    );
 }

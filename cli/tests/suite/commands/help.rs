@@ -34,6 +34,15 @@ fn long_lists_of_commands_have_headings_and_remain_one_block() {
 }
 
 #[test]
+fn the_help_describes_one_command_for_backups() {
+    let help = command_output("--help") + &command_output("admin --help");
+    for (spelling, shortcut) in [("backups", "run|list|find"), ("restore", "restore"), ("backup", "create")] {
+        let description = format!("Same as `seriatim backup {shortcut}`");
+        assert!(help.lines().any(|line| line.trim().starts_with(spelling) && line.ends_with(&description)), "{help}");
+    }
+}
+
+#[test]
 fn the_help_command_prints_the_same_as_the_option() {
     assert_eq!(command_output("help"), command_output("--help"));
     for command in ["admin", "admin join", "wallet policy set", "status", "backup", "backup create"] {

@@ -29,6 +29,17 @@ fn shell_blocks(page: &str) -> Vec<Vec<&str>> {
     blocks
 }
 
+/// Asserts that the output has the lines of a manual's excerpt, in order. In the excerpt, `…` matches any text.
+fn assert_shows(output: &str, excerpt: &str) {
+    let mut lines = output.lines();
+    for expected in excerpt.lines() {
+        let matches = |line: &str| {
+            expected.split('…').try_fold(line, |rest, piece| Some(rest.split_once(piece.trim())?.1)).is_some()
+        };
+        assert!(matches("") || lines.any(matches), "no line like {expected:?} in:\n{output}");
+    }
+}
+
 /// A shell that the test types into, with all processes that it starts.
 struct Terminal {
     shell: Child,
@@ -99,16 +110,18 @@ impl Drop for Terminal {
 fn the_quickstart_commands_work_as_printed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let page = fs::read_to_string(root.join("docs/getting-started/quickstart.md")).unwrap();
-    let blocks = shell_blocks(&page);
-    let block_containing = |words: &str| {
-        let found: Vec<_> = blocks.iter().filter(|block| block.iter().any(|line| line.contains(words))).collect();
-        assert_eq!(found.len(), 1, "one block has {words}");
-        found[0]
-    };
+    // Each step has its commands, and the output that follows them.
+    let steps: Vec<(&str, &str)> = (page.split("```sh\n").skip(1))
+        .filter_map(|rest| rest.split_once("```"))
+        .map(|(commands, rest)| {
+            (commands, rest.split("```text\n").nth(1).and_then(|it| it.split("```").next()).unwrap_or(""))
+        })
+        .collect();
     let directory = tempfile::tempdir().unwrap();
     let mut first = Terminal::open(directory.path(), &[]);
-    block_containing("seriatim dev").iter().for_each(|line| first.type_line(line));
+    first.type_line(steps[0].0.trim());
     let output_text = first.read_until("try: seriatim verify ledger");
+    assert_shows(&output_text.join("\n"), steps[0].1);
     let address =
         output_text.iter().find_map(|line| line.strip_prefix("node 1       gRPC ")?.split(' ').next()).unwrap();
     // If another cluster occupies a default port, set the endpoint explicitly, so that the commands reach this test's
@@ -116,23 +129,16 @@ fn the_quickstart_commands_work_as_printed() {
     let is_default = address == "127.0.0.1:7401" && TcpListener::bind("127.0.0.1:7400").is_ok();
     let environment = if is_default { vec![] } else { vec![("SERIATIM_ENDPOINTS", address.to_owned())] };
 
-    assert!(output_text.iter().any(|line| line.starts_with("the data is temporary")), "{output_text:?}");
-
     let mut second = Terminal::open(directory.path(), &environment);
     let mut printed = String::new();
-    for line in block_containing("accept $TERMS") {
-        printed += &second.run_line(&format!("{{ {line}\n}} 2>&1"));
+    for (commands, expected) in &steps[1..] {
+        let leader = printed.lines().find(|line| line.contains(" leader ")).and_then(|line| line.split(' ').next());
+        let leader = leader.and_then(|id| output_text.iter().find(|line| line.starts_with(&format!("node {id} "))));
+        let commands = commands.replace("PROCESS", leader.and_then(|line| line.rsplit(' ').next()).unwrap_or_default());
+        printed = second.run_line(&format!("{{ {commands}}} 2>&1"));
+        assert_shows(&printed, expected);
     }
-    for expected in [
-        "alice pays bob 1000.50 of USD",
-        "settled at log position",
-        "explain 206",
-        " 1000.50  USD ",
-        " 999995  BOND ",
-        "Z3 proved",
-    ] {
-        assert!(printed.contains(expected), "{expected}: {printed}");
-    }
+    assert!(second.run_line("seriatim proof show 2>&1").contains("Z3 proved"));
     assert!(
         second
             .run_line("bob propose alice 1.00 USD 1 GOLD@alice 2>&1 | tee typo")
@@ -148,7 +154,7 @@ fn the_quickstart_commands_work_as_printed() {
     let swap =
         self::shell_blocks(&manual).into_iter().find(|block| block.contains(&"desk parties/bob/balances")).unwrap();
     let balances = second.run_line(&swap.join("\n"));
-    assert!(balances.contains(r#""free":"2001.00 USD""#), "{balances}");
+    assert!(balances.contains(r#""free":"2027.00 USD""#), "{balances}");
     second.run_line("kill $COPROC_PID; wait");
     // Run the command that `seriatim dev` suggests for verifying the whole ledger.
     let verify = output_text.last().unwrap().strip_prefix("try: ").unwrap();

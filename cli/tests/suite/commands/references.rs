@@ -135,7 +135,7 @@ async fn a_desk_with_an_empty_journal_recognises_references_of_pruned_batches_an
     assert_eq!(balances().await, before);
 
     let status = stdout_text(&run_admin(&cluster, &["status"]).await);
-    assert!(status.contains("references: remembered for ever\n"), "{status}");
+    assert!(status.contains("references: retained for ever\n"), "{status}");
     for (period, reason) in [("9s", "is shorter than the history retention period"), ("1h", "--allow-repeats")] {
         assert!(stderr_text(&run_admin(&cluster, &["keep-references", period]).await).contains(reason), "{period}");
     }
@@ -178,7 +178,7 @@ async fn only_clients_without_a_local_record_warn_about_pruned_references() {
     );
     let absent = run_wallet(&cluster, directory.path(), &["find", "P"]).await;
     assert!(stderr_text(&absent).contains(PRUNED_WARNING), "{}", stderr_text(&absent));
-    assert!(stdout_text(&run_admin(&cluster, &["status"]).await).contains("FORGOTTEN before batch"));
+    assert!(stdout_text(&run_admin(&cluster, &["status"]).await).contains("PRUNED before batch"));
     assert!(stderr_text(&run_admin(&cluster, &["keep-references", "everything"]).await).contains("raise-protocol"));
 }
 

@@ -56,9 +56,9 @@ async fn printed_commands_quote_file_names_with_special_characters() {
         r#"w alice transfer bob 1 CASH --prepare "$ODD.request""#,
         r#"sign() { w $1 request sign "$ODD.request" --yes; }; sign bob; sign alice"#,
         r#"w alice offer bob 1 CASH 1 BOND@bob -o o && w bob countersign o -o "$ODD.swap" --expect alice 1 BOND 1 CASH@alice"#,
-        r#"seriatim admin backup "$ODD.backup""#,
+        r#"seriatim backup create "$ODD.backup""#,
         &format!(
-            r#"seriatim restore "$ODD.backup" --cluster {} --id 9 --advertise a:1 --data-dir "$ODD.node""#,
+            r#"seriatim backup restore "$ODD.backup" --cluster {} --id 9 --advertise a:1 --data-dir "$ODD.node""#,
             super::support::TEST_CLUSTER_NAME
         ),
         r#"seriatim admin appoint-governors $(seriatim key --governor g.key) --required 1 --prepare "$ODD.change""#,

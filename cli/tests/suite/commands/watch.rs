@@ -20,7 +20,7 @@ start first
 t new-session -d -s view -x 80 -y 24 "seriatim status --watch --endpoint $SERIATIM_ENDPOINTS"
 for line in 'Validators .* healthy' 'Provers .* attested up to batch' 'Backups +no backup' 'transactions/s' 'Leader +node'; do shows view "$line"; done
 leader=$(awk '/^Leader/ { print $3 }' screen)
-kill -9 $(sed -n "s/.*kill -9 \([0-9]*\). for node $leader.*/\1/p" started)
+kill -9 $(sed -n "s/^node $leader .* process //p" started)
 for line in "^$leader .*UNREACHABLE" "Leader +node [^$leader]" "node [^$leader] became the leader"; do shows view "$line"; done
 before=$(awk '/^Ledger/ { print $2 }' screen)
 w data/desk/keys/alice rotate

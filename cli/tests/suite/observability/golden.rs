@@ -110,7 +110,7 @@ const INTRODUCTION: &str = "\
 
 Use this page to find the metrics for a dashboard or an alert. Every process serves `/metrics` on its HTTP address in
 the OpenMetrics format, which Prometheus can scrape. Counters reset when the process restarts. Histograms have the
-usual `_bucket`, `_sum` and `_count` series.
+usual `_bucket`, `_sum` and `_count` series. A metric's name contains its unit.
 
 All labels have low cardinality, and no label contains data sent by clients:
 
@@ -128,12 +128,22 @@ This page is generated from a running cluster by `SERIATIM_WRITE_DOCS=1 ./test l
 /// Generates the content of docs/reference/metrics.md from these metric families.
 pub(crate) fn render_metrics_reference(roles: &[(&str, Vec<MetricFamily>)]) -> String {
     let mut page = INTRODUCTION.to_owned();
+    let mut listed: Vec<&MetricFamily> = Vec::new();
     for (role, families) in roles {
-        write!(page, "\n## {role}\n\n| Metric | Type | Unit | Labels | Meaning |\n|---|---|---|---|---|\n").unwrap();
-        for MetricFamily { name, kind, unit, labels, help_text: meaning } in families {
-            let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
-            writeln!(page, "| `{name}` | {kind} | {unit} | {} | {meaning} |", labels.join(", ")).unwrap();
+        let key = |it: &MetricFamily| (it.name.clone(), it.labels.clone(), it.help_text.clone());
+        let (shared, own): (Vec<_>, Vec<_>) =
+            families.iter().partition(|it| listed.iter().any(|old| key(old) == key(it)));
+        write!(page, "\n## {role}\n\n").unwrap();
+        if !shared.is_empty() {
+            let names: Vec<String> = shared.iter().map(|family| format!("`{}`", family.name)).collect();
+            write!(page, "As above: {}.\n\n", names.join(", ")).unwrap();
         }
+        page += "| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n";
+        for MetricFamily { name, kind, labels, help_text: meaning, .. } in &own {
+            let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
+            writeln!(page, "| `{name}` | {kind} | {} | {meaning} |", labels.join(", ")).unwrap();
+        }
+        listed.extend(own);
     }
     page
 }
@@ -156,7 +166,7 @@ pub(crate) fn documented_labels() -> BTreeMap<String, BTreeSet<String>> {
     let page = read_metrics_reference();
     for row in page.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        let labels = cells[4].split(", ").map(|label| label.trim_matches('`').to_owned());
+        let labels = cells[3].split(", ").map(|label| label.trim_matches('`').to_owned());
         let labels: BTreeSet<String> = labels.filter(|label| !label.is_empty()).collect();
         let name = cells[1].trim_matches('`');
         let endings: &[&str] = if cells[2] == "histogram" { &["_bucket", "_sum", "_count"] } else { &[""] };

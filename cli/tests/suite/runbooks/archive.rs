@@ -13,7 +13,7 @@ use crate::resilience::disks::SmallDisk;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/archive.md");
 const BACKUPS_RUN_COMMAND: &str =
-    "seriatim backups run /backups/venue --key-file backup.key --keep 30days --keep-log forever --endpoint a:7400";
+    "seriatim backup run /backups/venue --key-file backup.key --keep 30days --keep-log forever --endpoint a:7400";
 const AUDIT_COMMAND: &str = "seriatim verify ledger --trust trust.toml --archive /backups/venue --key-file backup.key --progress-file audit.progress --endpoint a:7400";
 
 async fn new_runner() -> RunbookRunner {
@@ -47,7 +47,7 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     assert!(!has_pruned(&held_status, 1) && has_warning(&held_status, "pruning_held_back"), "{held_status}");
     let backups = runner.start('v', BACKUPS_RUN_COMMAND).await;
     runner.commit_until('a', |status| has_pruned(status, first)).await;
-    let listed = runner.run_ok("seriatim backups list /backups/venue --key-file backup.key").await;
+    let listed = runner.run_ok("seriatim backup list /backups/venue --key-file backup.key").await;
     assert!(listed.contains("log: batches 1-") && listed.contains("kept forever\n"), "{listed}");
 
     let audited = runner.run_ok(AUDIT_COMMAND).await;
@@ -65,7 +65,7 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
         assert_eq!(resumed[count], full_audit[count], "{count}");
     }
 
-    let find = "seriatim backups find /backups/venue --key-file backup.key --reference INV-1 --proof proof.json --endpoint a:7400";
+    let find = "seriatim backup find /backups/venue --key-file backup.key --reference INV-1 --proof proof.json --endpoint a:7400";
     let id = runner.run_ok(find).await.split([' ', ':']).nth(1).unwrap().to_owned();
     assert!(runner.run_ok("seriatim verify proof proof.json --trust trust.toml").await.contains("INV-1"));
     runner
@@ -82,7 +82,7 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
         "proved"
     );
     let pruned = stderr_text(&runner.try_exec('a', &format!("wallet receipt {id} --output pruned")).await);
-    assert!(pruned.contains("seriatim backups find"), "{pruned}");
+    assert!(pruned.contains("seriatim backup find"), "{pruned}");
 
     runner.exec_ok('a', "wallet issue USD 5 --reference UNDONE").await;
     let last = runner.commit_expiring_transaction('a').await;
@@ -93,7 +93,11 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     assert!(runner.status('a').await["archived_batch"].is_null());
     drop(node);
     runner.replacements.push(("TRANSACTION-ID", id));
-    runner.run_ok("seriatim backups find /backups/venue TRANSACTION-ID --key-file backup.key --receipt receipt.json --offline").await;
+    runner
+        .run_ok(
+            "seriatim backup find /backups/venue TRANSACTION-ID --key-file backup.key --receipt receipt.json --offline",
+        )
+        .await;
     runner.run_ok("seriatim verify receipt receipt.json --trust trust.toml").await;
 
     verify_without_nodes(&mut runner, first, last).await;
@@ -199,7 +203,7 @@ async fn restore_and_audit(runner: &mut RunbookRunner, restored_batch: u64, last
     );
     assert!(!runner.try_exec('d', "backups run other --once --continue-from mistyped").await.status.success());
 
-    let run = "seriatim backups run /backups/venue-2 --key-file backup.key --keep 30days --keep-log forever --continue-from /backups/venue --endpoint d:7400";
+    let run = "seriatim backup run /backups/venue-2 --key-file backup.key --keep 30days --keep-log forever --continue-from /backups/venue --endpoint d:7400";
     let _backups = runner.start('v', run).await;
     let list = || runner.exec_json('d', "backups list backups/venue-2 --key-file backup.key");
     let is_continued = |log: &Value| log["missing"] == json!([]) && log["restores"] != json!([]);

@@ -68,7 +68,7 @@ fn output_count(transaction: &SignedTransaction, large_transactions: &BTreeSet<l
 
 /// Kills the node during a backup. The command must fail with advice, and leave no complete backup.
 async fn interrupt_backup(runner: &mut RunbookRunner, serving: TestProcess) {
-    let line = "seriatim admin backup /backups/tuesday --endpoint b:7400 --bytes-per-second 65536";
+    let line = "seriatim backup create /backups/tuesday --endpoint b:7400 --bytes-per-second 65536";
     let arguments = runner.arguments('d', line);
     let backup = Command::new(BINARY).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let files = runner.path("backups/tuesday/files");
@@ -130,8 +130,7 @@ async fn restore(runner: &mut RunbookRunner, head: &Head) -> Vec<TestProcess> {
     ];
     assert_eq!(run_and_get_fault_name(&other).await, "OtherLedger");
 
-    let line =
-        "seriatim restore /backups/monday --cluster venue --id 4 --advertise d:7400 --data-dir /var/lib/seriatim";
+    let line = "seriatim backup restore /backups/monday --cluster venue --id 4 --advertise d:7400 --data-dir /var/lib/seriatim";
     let printed = runner.run_ok(line).await;
     assert!(printed.contains(&head.hash().to_string()) && printed.contains("seriatim node --id 4"), "{printed}");
 
@@ -209,7 +208,7 @@ async fn the_runbook_commands_restore_a_ledger() {
     let (b, c) = (runner.hosts[&'b'].clone(), runner.hosts[&'c'].clone());
     runner.hosts.extend([('b', c), ('c', b)]);
     load.wait_for_progress().await;
-    let printed = runner.run_ok("seriatim admin backup /backups/monday --endpoint b:7400").await;
+    let printed = runner.run_ok("seriatim backup create /backups/monday --endpoint b:7400").await;
     load.wait_for_progress().await;
     acknowledged.extend(load.stop().await);
 
@@ -223,12 +222,12 @@ async fn the_runbook_commands_restore_a_ledger() {
     drop(old);
     drop(validator);
     drop(client);
-    let verified = runner.run_ok("seriatim verify backup /backups/monday --cluster venue").await;
+    let verified = runner.run_ok("seriatim backup verify /backups/monday --cluster venue").await;
     assert!(
         verified.contains("match the head's digest") && verified.contains("used so far: 1, 2, 3"),
         "{verified}"
     );
-    runner.run_ok("seriatim verify backup /backups/monday --cluster venue --head head.json").await;
+    runner.run_ok("seriatim backup verify /backups/monday --cluster venue --head head.json").await;
     let mut new = restore(&mut runner, &head).await;
 
     let client = runner.client("def");
@@ -274,7 +273,7 @@ async fn the_runbook_commands_restore_a_ledger() {
     );
     let members = runner.run_ok("seriatim admin members --endpoint d:7400").await;
     assert_eq!(members.lines().count(), 1 + 3, "{members}");
-    runner.run_ok("seriatim admin backup /backups/new --endpoint e:7400").await;
+    runner.run_ok("seriatim backup create /backups/new --endpoint e:7400").await;
     let location = runner.path("backups/new");
     let verified = run(&["verify", "backup", location.to_str().unwrap(), "--cluster", LEDGER_NAME]).await;
     assert!(verified.status.success(), "{}", stderr_text(&verified));

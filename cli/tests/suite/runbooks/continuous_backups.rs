@@ -16,7 +16,7 @@ use crate::fixtures::process::TestProcess;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const TESTED_SECTIONS: &[&str] = &["Back up continuously", "Restore from a repository"];
-const BACKUPS_RUN_COMMAND: &str = "seriatim backups run /backups/venue --key-file backup.key --every 6h --log-every 10s --keep 30days --endpoint b:7400,c:7400";
+const BACKUPS_RUN_COMMAND: &str = "seriatim backup run /backups/venue --key-file backup.key --every 6h --log-every 10s --keep 30days --endpoint b:7400,c:7400";
 
 async fn start_three_nodes(runner: &RunbookRunner) -> Vec<TestProcess> {
     let nodes = runner.start_cluster(&[]).await.into();
@@ -99,9 +99,9 @@ async fn follow_runbook(mut runner: RunbookRunner, location: &str) {
     drop(nodes);
     assert_eq!(list_objects(&runner.path("backups/venue/writers")).len(), 1);
 
-    let listed = runner.run_ok("seriatim backups list /backups/venue --key-file backup.key").await;
+    let listed = runner.run_ok("seriatim backup list /backups/venue --key-file backup.key").await;
     assert!(listed.lines().count() == 3 && listed.contains(&format!("to batch {} ", last.batch)), "{listed}");
-    let verified = runner.run_ok("seriatim verify backup /backups/venue --key-file backup.key --cluster venue").await;
+    let verified = runner.run_ok("seriatim backup verify /backups/venue --key-file backup.key --cluster venue").await;
     assert!(verified.contains(&last.hash().to_string()), "{verified}");
     assert_eq!(run_json(&runner, &format!("backups list {location}")).await["fault"], "WrongKey");
     for object in list_objects(&runner.path("backups/venue/log")) {
@@ -110,7 +110,7 @@ async fn follow_runbook(mut runner: RunbookRunner, location: &str) {
 
     let time = UNIX_EPOCH + Duration::from_millis(recovery_point.log_time.unix_millis());
     runner.replacements.push(("2026-12-24T17:30:00Z", humantime::format_rfc3339_millis(time).to_string()));
-    let line = "seriatim restore /backups/venue --key-file backup.key --until 2026-12-24T17:30:00Z --cluster venue --id 4 \
+    let line = "seriatim backup restore /backups/venue --key-file backup.key --until 2026-12-24T17:30:00Z --cluster venue --id 4 \
                 --advertise d:7400 --data-dir /var/lib/seriatim";
     let restored = runner.run_ok(line).await;
     assert!(restored.contains(&recovery_point.hash().to_string()), "{restored}");

@@ -69,7 +69,7 @@ async fn full_disks_stop_only_writes_and_the_runbook_commands_work() {
         shown.contains("submissions are refused")
     };
     runner.retry_until(status_command, is_refusing).await;
-    runner.run_ok("seriatim admin backup /backups/before-pruning --endpoint b:7400").await;
+    runner.run_ok("seriatim backup create /backups/before-pruning --endpoint b:7400").await;
     let last_batch = runner.client("a").position(client::Consistency::Linearizable).await.unwrap().batch;
     runner.run_ok("seriatim admin keep-history 12h --endpoint a:7400,b:7400,c:7400").await;
     eventually(|| async {

@@ -29,11 +29,11 @@ async fn update_repository(runner: &RunbookRunner) {
 
 /// Follows steps 2 to 4. Returns the last batches of the survivor and of the repository.
 async fn compare_sources(runner: &mut RunbookRunner, survivor: TestProcess) -> [u64; 2] {
-    let backup = runner.run_on('a', "seriatim admin backup /backups/survivor-a --endpoint a:7400").await;
+    let backup = runner.run_on('a', "seriatim backup create /backups/survivor-a --endpoint a:7400").await;
     assert!(backup.status.success() && format!("{backup:?}").contains("WARNING"), "{}", stderr_text(&backup));
     let mut batches = Vec::new();
     for source in ["survivor-a", "venue --key-file backup.key"] {
-        let printed = runner.run_ok(&format!("seriatim verify backup /backups/{source} --cluster venue")).await;
+        let printed = runner.run_ok(&format!("seriatim backup verify /backups/{source} --cluster venue")).await;
         let verified = runner.exec_json('a', &format!("verify backup backups/{source}")).await;
         let batch = verified["head"]["batch"].as_u64().unwrap();
         assert!(printed.contains(&format!("batch {batch}")), "{printed}");
@@ -56,7 +56,7 @@ async fn check_restored_ledger(runner: &mut RunbookRunner, mut acknowledged: Ack
     assert_outcomes_unchanged(&runner.client("d"), &acknowledged).await;
     commit(runner, "d", &mut acknowledged).await;
     runner.replacements.push(("--keep-log", "--once --keep-log".to_owned()));
-    let line = "seriatim backups run /backups/venue-2 --key-file backup.key --keep-log forever --continue-from \
+    let line = "seriatim backup run /backups/venue-2 --key-file backup.key --keep-log forever --continue-from \
          /backups/venue --endpoint d:7400";
     runner.run_ok(line).await;
     runner.exec_ok('d', "trust init --trust trust.toml").await;
@@ -82,7 +82,7 @@ async fn recover_governed_ledger_from_survivor() -> RunbookRunner {
     runner.exec_ok('a', "admin backup governors-copy").await;
     let [survivor, repository] = compare_sources(&mut runner, a).await;
     assert!(survivor > repository, "{survivor} {repository}");
-    let printed = runner.run_ok(&format!("seriatim restore /backups/survivor-a {RESTORE_OPTIONS}")).await;
+    let printed = runner.run_ok(&format!("seriatim backup restore /backups/survivor-a {RESTORE_OPTIONS}")).await;
     let governors_copy = runner.exec_json('d', "verify backup governors-copy").await;
     assert!(printed.contains(governors_copy["state"].as_str().unwrap()), "{printed}");
     let _d = spawn_restored_node(&runner);
@@ -117,7 +117,7 @@ async fn the_newest_of_the_survivor_and_the_repository_is_restored() {
 
     let [survivor, repository] = compare_sources(&mut runner, a).await;
     assert!(survivor < repository, "{survivor} {repository}");
-    runner.run_ok(&format!("seriatim restore /backups/venue --key-file backup.key {RESTORE_OPTIONS}")).await;
+    runner.run_ok(&format!("seriatim backup restore /backups/venue --key-file backup.key {RESTORE_OPTIONS}")).await;
     let _d = spawn_restored_node(&runner);
     check_restored_ledger(&mut runner, acknowledged).await;
     runner.assert_all_ran();

@@ -387,7 +387,7 @@ async fn the_status_warns_if_the_first_node_of_a_grown_cluster_could_form_a_new_
     let _one = spawn_node(&runner, "one", ('a', data_dir(&runner, 'a')), "--cluster venue --initialize");
     runner.wait_until_ready('a').await;
     let alone = run_admin(&runner, 'a', &["status"]).await.unwrap();
-    assert!(alone.contains("old disks: in force from batch") && !alone.contains("WARNING"), "{alone}");
+    assert!(alone.contains("disks: active from batch") && !alone.contains("WARNING"), "{alone}");
     let _two = spawn_node(&runner, "two", ('b', data_dir(&runner, 'b')), "--cluster venue --id 2");
     run_admin(&runner, 'a', &["join", "2", runner.grpc_address('b')]).await.unwrap();
     let grown = run_admin(&runner, 'b', &["status"]).await.unwrap();

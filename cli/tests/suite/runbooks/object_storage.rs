@@ -71,8 +71,8 @@ async fn a_private_ca_is_trusted_if_named_and_uploads_have_checksums_unless_disa
     ]);
     runner.replacements.push(("backup.key", runner.path_string("backup.key")));
     runner.exec_ok('a', "key backup.key").await;
-    runner.run_ok("seriatim backups run s3://bucket/venue --key-file backup.key --once --endpoint a:7400").await;
-    runner.run_ok("seriatim backups list s3://bucket/venue --key-file backup.key").await;
+    runner.run_ok("seriatim backup run s3://bucket/venue --key-file backup.key --once --endpoint a:7400").await;
+    runner.run_ok("seriatim backup list s3://bucket/venue --key-file backup.key").await;
     for (name, value, refusal) in [
         ("AWS_CA_BUNDLE", "", Some("certificate")),
         ("AWS_CA_BUNDLE", "missing.crt", Some("AWS_CA_BUNDLE names missing.crt")),

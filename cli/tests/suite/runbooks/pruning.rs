@@ -208,7 +208,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     run_ok(&[&verify[..], &["--to", "1", "--save-checkpoint", &early]].concat()).await;
 
     let shown = runner.run_ok("seriatim admin status --endpoint a:7400").await;
-    assert!(shown.contains("history: from batch 1, kept for ever"), "{shown}");
+    assert!(shown.contains("history: from batch 1, retained for ever"), "{shown}");
     let printed = runner.run_ok("seriatim admin keep-history 30days --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(
         printed,
@@ -217,7 +217,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     kill_each_during_pruning(&runner, &issuing, &mut nodes).await;
     let shown = runner.run_ok("seriatim admin status --endpoint a:7400").await;
     assert!(
-        shown.contains(&format!(", kept for {HISTORY_RETENTION}")) && !shown.contains("from batch 1,"),
+        shown.contains(&format!(", retained for {HISTORY_RETENTION}")) && !shown.contains("from batch 1,"),
         "{shown}"
     );
     issuing.wait_for_progress().await;
@@ -232,8 +232,8 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     let reason = stderr_text(&run(&[&verify[..], &["--checkpoint", &early]].concat()).await);
     assert!(reason.contains("the checkpoint at batch 1 is too old"), "{reason}");
     verify_from_checkpoint(&mut runner, &node_keys, &prover_key).await;
-    runner.run_ok("seriatim admin backup /backups/monday --endpoint b:7400").await;
-    let verified = runner.run_ok("seriatim verify backup /backups/monday --cluster venue").await;
+    runner.run_ok("seriatim backup create /backups/monday --endpoint b:7400").await;
+    let verified = runner.run_ok("seriatim backup verify /backups/monday --cluster venue").await;
     assert!(
         verified.contains("history from batch ") && !verified.contains("history from batch 1\n"),
         "{verified}"

@@ -174,3 +174,42 @@ async fn restoring_an_old_protocol_backup_blocks_writes_if_a_later_snapshot_has_
     assert_response(&runner, 'd', "alice.key", "Rejected").await;
     assert_eq!(runner.status('d').await["blocked_parties"], serde_json::json!([]));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_to_before_a_freeze_blocks_the_issuers_assets_until_an_operator_unblocks_them() {
+    let runner = RunbookRunner::new(PAGE);
+    let old = spawn_node(&runner, 'a', "--id 1 --initialize").wait_until_ready().await;
+    back_up(&runner).await;
+    let [alice, bob] = ["alice.key", "bob.key"].map(|name| Key::load(&runner.path(name)).unwrap().party());
+    let create = "wallet --key mint.party issuer create --controller compliance.party";
+    let issuer = run_json(&runner, 'a', create).await["issuer"].as_str().unwrap().to_owned();
+    run_json(&runner, 'a', &format!("wallet --key mint.party issue COIN 10 --to {alice}")).await;
+    run_json(&runner, 'a', "wallet --key bob.key issue BOND 10").await;
+    let proposal =
+        run_json(&runner, 'a', &format!("wallet --key alice.key propose {bob} 1 COIN@{issuer} 1 BOND@{bob}")).await;
+    run_json(&runner, 'a', BACKUP_COMMAND).await;
+    let freeze = format!("wallet --key compliance.party issuer freeze {alice}");
+    for line in [&freeze, "wallet --key compliance.party rotate"] {
+        run_json(&runner, 'a', line).await;
+    }
+    drop(old);
+    assert_eq!(restore(&runner, "backups/venue --key-file backup.key", "d").await["held"], true);
+
+    let _d = spawn_node(&runner, 'd', "--id 4").wait_until_ready().await;
+    run_json(&runner, 'd', "admin reapply compliance.party").await;
+    assert!(run_json(&runner, 'd', "admin resume").await["done"].to_string().contains("may have undone a freeze"));
+    let assert_payments_fail = async |expected| {
+        let accept = format!("bob.key accept {}", proposal["terms"]["id"].as_str().unwrap());
+        for line in [format!("alice.key transfer {bob} 1 COIN@{issuer}"), accept] {
+            let output = try_run(&runner, 'd', &format!("wallet --key {line}")).await;
+            let printed = format!("{}{}", String::from_utf8_lossy(&output.stdout), stderr_text(&output));
+            assert!(!output.status.success() && printed.contains(expected), "{line}: {printed}");
+        }
+    };
+    assert_payments_fail("its assets are blocked").await;
+    run_json(&runner, 'd', &format!("wallet --key bob.key transfer {alice} 1 BOND")).await;
+    run_json(&runner, 'd', &freeze).await;
+    run_json(&runner, 'd', &format!("admin resume --unblock {issuer}")).await;
+    assert_payments_fail("frozen by the issuer").await;
+    run_json(&runner, 'd', &format!("wallet --key mint.party issue COIN 1 --to {bob}")).await;
+}

@@ -233,7 +233,7 @@ async fn check_old_attestations(runner: &mut RunbookRunner, client: &Client, nod
     };
     let both = super::runner::run_seriatim(verify(format!("{old_key},{}", first.prover), None)).await;
     let verified = String::from_utf8_lossy(&both.stdout);
-    assert!(both.status.success() && verified.contains("by 1 or more of the 2 provers"), "{verified}");
+    assert!(both.status.success() && verified.contains("by at least 1 of 2 provers"), "{verified}");
     let last_batch = last.findings.statement.last_batch;
     let within_range = super::runner::run_seriatim(verify(old_key.clone(), Some(last_batch))).await;
     assert!(within_range.status.success(), "{}", stderr_text(&within_range));

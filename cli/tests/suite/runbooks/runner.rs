@@ -171,7 +171,7 @@ impl RunbookRunner {
 
     /// Runs a runbook command on the default host, asserts that it succeeds, and returns its standard output.
     pub(crate) async fn run_ok(&mut self, line: &str) -> String {
-        // Default to host `d`. The host matters only for `seriatim restore`, which the runbooks run there.
+        // Default to host `d`. The host matters only for `seriatim backup restore`, which the runbooks run there.
         self.run_ok_on('d', line).await
     }
 

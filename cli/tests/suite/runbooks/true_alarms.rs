@@ -49,9 +49,9 @@ async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_aud
     runner
         .replacements
         .extend([("LAST-GOOD", (batch - 1).to_string()), ("FAULTY-VALIDATOR-KEY", faulty.party().to_string())]);
-    runner.run_ok("seriatim admin backup /backups/incident --endpoint a:7400").await;
+    runner.run_ok("seriatim backup create /backups/incident --endpoint a:7400").await;
     runner.run_ok("seriatim verify ledger --to LAST-GOOD --endpoint a:7400,b:7400,c:7400").await;
-    runner.run_ok("seriatim verify backup /backups/venue --until LAST-GOOD").await;
+    runner.run_ok("seriatim backup verify /backups/venue --until LAST-GOOD").await;
 
     // Replace the prover's key, as an operator would after a false alarm. The new prover must refute the batch too.
     proving.stop().await;
@@ -73,7 +73,7 @@ async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_aud
     .await;
     drop((successor, old_nodes));
 
-    let restore = "seriatim restore /backups/venue --until LAST-GOOD --cluster venue --id 4 --advertise d:7400 \
+    let restore = "seriatim backup restore /backups/venue --until LAST-GOOD --cluster venue --id 4 --advertise d:7400 \
                    --data-dir /var/lib/seriatim";
     runner.run_ok(restore).await;
     let node = "seriatim node --cluster venue --id 4 --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 \

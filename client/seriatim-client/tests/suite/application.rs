@@ -27,7 +27,6 @@ async fn one_dependency_is_enough_to_settle() {
     assert!(format!("{held:?}").contains("CASH"));
 }
 
-/// Runs the swap examples from docs/applications/low-level.md.
 #[tokio::test]
 async fn a_swap_takes_one_transaction() -> Result<(), Box<dyn std::error::Error>> {
     use seriatim_client::strategy::{JointSwaps, StrategyOptions, SwapOptions, open};

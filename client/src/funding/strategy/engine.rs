@@ -178,6 +178,8 @@ pub(super) struct Engine {
     /// The assets whose last merge or split failed. They are not merged or split again until the holdings are next read
     /// from the ledger.
     maintenance_suspended_assets: BTreeSet<AssetType>,
+    /// For each asset whose issuer has restricted the party, the time until which no background maintenance is tried.
+    restricted_until_by_asset: BTreeMap<AssetType, Instant>,
     /// For each asset, the request queue that has priority for its free positions. Newer requests in other queues wait,
     /// so that large or multi-asset requests do not starve.
     priority_queue_id_by_asset: BTreeMap<AssetType, QueueId>,
@@ -231,6 +233,7 @@ impl Engine {
             assets_under_maintenance: BTreeMap::new(),
             reservation_splits_by_asset: BTreeMap::new(),
             maintenance_suspended_assets: BTreeSet::new(),
+            restricted_until_by_asset: BTreeMap::new(),
             priority_queue_id_by_asset: BTreeMap::new(),
             refunds_in_flight: BTreeMap::new(),
             refresh_task: None,

@@ -157,7 +157,7 @@ impl<'a> ArchiveAudit<'a> {
             };
             let message = format!(
                 "{cause}. If they have expired or cannot be repaired, pass --from with a batch after one of the checkpoints \
-                 that `seriatim backups list` shows, or pass --replay-copy. See docs/runbooks/archive.md"
+                 that `seriatim backup list` shows, or pass --replay-copy. See docs/runbooks/archive.md"
             );
             return Err(Problem::new(ProblemKind::PositionUnavailable, message));
         }

@@ -189,6 +189,7 @@ impl DeskClaimChecker<'_> {
                 }
                 "kind" if settlement.event == EventKind::Issued => check_json_matches(&path, value, &json!("issue"))?,
                 "kind" => check_json_matches(&path, value, &json!("payment"))?,
+                "forced" => check_json_matches(&path, value, &json!(settlement.is_forced()))?,
                 "reference" => self.check_reference(&path, value, None)?,
                 "references" => self.check_references(&path, value)?,
                 "transaction" => check_json_matches(&path, value, &json!(settlement.transaction.to_string()))?,

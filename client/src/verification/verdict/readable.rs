@@ -110,8 +110,7 @@ fn record_json(record: &OutcomeRecord, claimed_reason: &Value) -> Value {
 }
 
 fn rejection_json(reason: &Rejection, claimed: &Value) -> Value {
-    let entry = proto::problem::find_catalogue_entry(reason.code());
-    let (meaning, advice) = entry.map(|entry| (entry.meaning, entry.advice)).unwrap_or_default();
+    let (meaning, advice) = reason.receipt_wording();
     let choose_wording = |field: &str, current: &str| {
         let is_earlier =
             |text: &&str| LEGACY_REJECTION_TEXTS.lines().any(|line| line == format!("{} {text}", reason.code()));

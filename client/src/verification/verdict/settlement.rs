@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ledger::controls::is_forced_payment;
 use ledger::{
     Allocation, AssetType, Body, Command, Contract, EventKind, Hash, Intent, Leg, LogTime, NoteId, OutcomeRecord,
     Party, Quantity, Sequence, SettlementEvent, SettlementReference, TermsId, TransactionId,
@@ -89,6 +90,13 @@ pub struct ProvedSettlement {
 }
 
 impl ProvedSettlement {
+    /// Whether the asset's issuer and its controller made this payment from a holder's funds, without its consent.
+    #[must_use]
+    pub fn is_forced(&self) -> bool {
+        (self.event, self.terms) == (EventKind::Paid, None)
+            && is_forced_payment(&self.legs, self.references.iter().map(|(owner, _)| owner))
+    }
+
     fn new(id: Hash, event: EventKind, record: &OutcomeRecord) -> Self {
         Self {
             id,

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 
+use client::settle;
+use client::testkit::LocalLedger;
 use client::verdict::{FixedKeys, InvalidFile, ProofFile, VerifiedFile, verify_proof};
 use client::{
     Account, ChangeOutcome, Client, Consistency, InvalidProof, Key, KeySigner, PolicySigner, Problem, SettlementProof,
@@ -80,6 +82,7 @@ async fn the_python_verifier_agrees_on_valid_and_corrupt_files() {
             assert_eq!(verifiers.compare("a fresh proof", file.as_bytes()).as_deref(), Some(*verdict));
         }
         mutate_each_encoded_byte(&mut verifiers, "a fresh swap", fresh[2].1.as_bytes());
+        mutate_each_encoded_byte(&mut verifiers, "a forced transfer", fresh[4].1.as_bytes());
         println!("{} files, of which both accept {}", verifiers.compared_file_count, verifiers.accepted_file_count);
         assert_eq!(verifiers.unexercised_checks, BTreeSet::new(), "a verifier without these checks would pass");
     });
@@ -285,7 +288,17 @@ async fn collect_sdk_proofs() -> (TrustedKeys, Vec<(&'static str, String)>) {
         provers: Vec::new(),
         provers_required: 0,
     };
-    (trusted, files.map(|(verdict, file)| (verdict, file.unwrap().unwrap().to_json())).into())
+    let mut files = Vec::from(files.map(|(verdict, file)| (verdict, file.unwrap().unwrap().to_json())));
+    files.push(("settled", proof_of_forced_transfer(ledger).await.unwrap()));
+    (trusted, files)
+}
+
+async fn proof_of_forced_transfer(local: &LocalLedger) -> Result<String, settle::Error> {
+    let ledger = settle::Ledger::builder("world").local(local).connect().await?;
+    let holder = ledger.account(Key::from_seed([40; 32])).await?;
+    let (mint, controller, coin) = client::example::stablecoin(&ledger, &holder).await?;
+    mint.force("Order 17", &controller, holder.party(), mint.party(), coin.amount("40")?).await?;
+    Ok(String::from_utf8_lossy(mint.proof("Order 17").await?.as_bytes()).into_owned())
 }
 
 /// Signs an issuance with a P-256 key, replaces that key, and then fetches the proof of the issuance.
@@ -449,7 +462,8 @@ fn expected_output_lines(file: &VerifiedFile) -> Vec<String> {
                 }
             };
             let (issuer, payer, receiver) = (leg.asset.issuer, leg.payer, leg.receiver);
-            lines.push(format!("  {amount} {}@{issuer} from {payer} to {receiver}", leg.asset.symbol));
+            let label = if settlement.is_forced() { ", forced by the issuer" } else { "" };
+            lines.push(format!("  {amount} {}@{issuer} from {payer} to {receiver}{label}", leg.asset.symbol));
         }
     }
     lines

@@ -45,7 +45,7 @@ pub(super) fn check_change(
 ) -> RuleResult {
     let SignedPolicyChange { change, signatures, .. } = signed;
     require(change.previous == current.map(|state| state.id), "the named policy is not in force")?;
-    let founding_policy = Policy::single(change.party.into());
+    let founding_policy = Policy::single(crate::controls::founding_key(signed));
     let (old, attempts) = current.map_or((&founding_policy, 0), |state| (&state.policy, state.attempts));
     let pending = |attempt: u64| {
         let pending = current.and_then(|state| state.pending.as_ref());

@@ -12,6 +12,7 @@ use ledger::{
 };
 
 use crate::commands::{self, SelectablePosition};
+use crate::controls::{self, GrantCounts};
 use crate::counts::to_u16;
 use crate::evidence::{Chunk, Entry, Fate, Touched, TouchedOutputIndex};
 use crate::notes;
@@ -95,6 +96,8 @@ pub(super) struct ChunkExecutor<'a> {
     position_changes: PositionChanges,
     /// Terms that have settled in the chunk so far, with the transactions that settled them.
     settling_transactions_by_terms: BTreeMap<TermsId, TransactionId>,
+    /// The current counts of the chunk's flags.
+    grant_counts: GrantCounts,
     /// The index list and undo log of the previous transaction, which are reused to avoid allocations.
     reusable_buffers: (Vec<usize>, UndoLog),
 }
@@ -119,6 +122,7 @@ impl<'a> ChunkExecutor<'a> {
             has_commands,
             position_changes: PositionChanges::default(),
             settling_transactions_by_terms: BTreeMap::new(),
+            grant_counts: chunk.grant_counts.clone(),
             reusable_buffers: (Vec::new(), UndoLog::default()),
         })
     }
@@ -436,14 +440,14 @@ impl<'a> ChunkExecutor<'a> {
             .then(|| reason.clone())
     }
 
-    /// Rejects the transaction if any of its terms have already settled, or any of its notes were already committed.
-    /// Otherwise records its settled terms and notes, so that they cannot be used again.
+    /// Rejects the transaction if any of its terms have already settled, any of its notes were already committed, or an
+    /// issuer restricts it. Otherwise records its settled terms and notes, so that they cannot be reused.
     fn check_and_record_terms(&mut self, entry: &Entry, undo: &mut UndoLog) -> Result<(), Rejection> {
         if let Some(reason) = self.unverifiable_duplicate_rejection(entry) {
             return Err(reason);
         }
         if !self.state.forbids_repeat_settlement() {
-            return Ok(());
+            return self.check_flags(entry);
         }
         let open = rules::open_terms(&entry.received);
         let winner = |key: &TermsId| {
@@ -460,12 +464,23 @@ impl<'a> ChunkExecutor<'a> {
                 return Err(Rejection::NoteRepeated { note: *note, winner });
             }
         }
+        self.check_flags(entry)?;
         let newly_settled_terms = open.into_iter().filter_map(|(terms, settles)| settles.then_some(terms));
         for terms in newly_settled_terms.chain(notes.keys().map(ledger::NoteId::index_key)) {
             self.settling_transactions_by_terms.insert(terms, entry.id());
             undo.settled_terms.push(terms);
         }
         Ok(())
+    }
+
+    fn check_flags(&self, entry: &Entry) -> Result<(), Rejection> {
+        // Evidence without flags predates protocol 13, or has no transaction that reads one.
+        if self.chunk.grant_counts.is_empty() {
+            return Ok(());
+        }
+        let has_grant = |flag| self.grant_counts.get(flag).is_some_and(|count| *count > 0);
+        let checks = controls::flag_checks(&entry.received.transaction().body);
+        checks.iter().find(|it| has_grant(&it.flag) != it.needs_grant).map_or(Ok(()), |it| Err(it.rejection.clone()))
     }
 
     fn execute_command(
@@ -485,6 +500,12 @@ impl<'a> ChunkExecutor<'a> {
         }
         if let Some(reason) = self.unverifiable_duplicate_rejection(entry) {
             return Err(reason);
+        }
+        if let (HistoryCoverage::AssumedFromEvidence, RecordedOutcome::Rejected(Rejection::MissingSigner { .. })) =
+            (self.state.history_coverage(), &entry.outcome)
+        {
+            // The chunk does not list the funds of a restricted command.
+            self.check_flags(entry)?;
         }
         let base = self.state.position_index();
         let chosen = commands::select_inputs(command, &Limits::V1, |owner, after| {
@@ -541,18 +562,22 @@ impl<'a> ChunkExecutor<'a> {
     }
 
     fn set_output_state(&mut self, slot: usize, fate: Fate, undo: &mut UndoLog) {
-        let Some(current) = self.output_states.get_mut(slot) else { return };
-        undo.previous_output_states.push((slot, std::mem::replace(current, fate)));
+        undo.previous_output_states.extend(self.replace_output_state(slot, fate).map(|previous| (slot, previous)));
         if let Some(held) = self.chunk.touched.get(slot).filter(|_| self.has_commands).and_then(selectable_position) {
             undo.position_changes.push(self.position_changes.set(held, fate.is_live()));
         }
     }
 
+    fn replace_output_state(&mut self, slot: usize, fate: Fate) -> Option<Fate> {
+        let previous = std::mem::replace(self.output_states.get_mut(slot)?, fate);
+        let contract = &self.chunk.touched.get(slot)?.contract;
+        controls::count_grant(&mut self.grant_counts, contract, previous.is_live(), fate.is_live());
+        Some(previous)
+    }
+
     fn roll_back(&mut self, undo: UndoLog) {
         for (slot, fate) in undo.previous_output_states.into_iter().rev() {
-            if let Some(current) = self.output_states.get_mut(slot) {
-                *current = fate;
-            }
+            self.replace_output_state(slot, fate);
         }
         undo.position_changes.into_iter().rev().for_each(|before| self.position_changes.undo(before));
         undo.settled_terms.iter().for_each(|terms| {

@@ -6,7 +6,7 @@ use ledger::{Head, LogTime, OutcomeRecord, RecordedOutcome, Rejection, Settlemen
 
 use super::fields::{decode_canonical, encode_canonical, id_to_bytes, identifier, require_field};
 use super::{ConversionFault, Doubt};
-use crate::problem::{Problem, find_catalogue_entry};
+use crate::problem::Problem;
 use crate::wire;
 
 /// Returns the encoded transactions of a submission: one transaction, or the members of an atomic group. Their content
@@ -94,8 +94,7 @@ impl From<&Answer> for wire::Outcome {
 
 impl From<&Rejection> for wire::Reason {
     fn from(rejection: &Rejection) -> Self {
-        let (meaning, advice) =
-            find_catalogue_entry(rejection.code()).map(|entry| (entry.meaning, entry.advice)).unwrap_or_default();
+        let (meaning, advice) = rejection.receipt_wording();
         Self {
             code: u32::from(rejection.code()),
             name: rejection.name().to_owned(),

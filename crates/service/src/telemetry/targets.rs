@@ -44,6 +44,26 @@ const FORMER_AND_CURRENT_MODULE_PATHS: &[(&str, &str)] = &[
     ("seriatim::backups", "backup"),
 ];
 
+/// The crates that log, including dependencies.
+const CRATES: &str = "backup bench client desk desk_engine launcher node prover sequencer seriatim service tls validator \
+    axum h2 hyper hyper_util object_store openraft opentelemetry opentelemetry_otlp opentelemetry_sdk reqwest rustls \
+    tonic tower tower_http";
+
+/// Returns a warning if a directive's target is in no crate that logs. A filter accepts such a directive, and ignores
+/// it.
+#[must_use]
+pub fn unknown_target_warning(directives: &str) -> Option<String> {
+    let is_known = |name: &str| {
+        let former = FORMER_AND_CURRENT_MODULE_PATHS.iter().map(|(former, _)| *former);
+        CRATES.split(' ').chain(former).any(|known| known.starts_with(name))
+    };
+    let targets = directives.split(',').filter_map(|directive| Some(directive.split_once('=')?.0.trim()));
+    let unknown = targets.filter_map(|target| target.split([':', '[']).next()).find(|name| !is_known(name))?;
+    Some(format!(
+        "no log target starts with `{unknown}`, so that directive has no effect. Targets are in: {CRATES}"
+    ))
+}
+
 /// Expands log filter directives: after each directive that targets a module's former path, adds a copy that targets
 /// its current path.
 pub(super) fn expand_moved_targets(directives: &str) -> String {

@@ -1,11 +1,13 @@
 //! An in-memory index of the parties that have a signing policy, and a cache of recently read policy states. Both are
 //! bounded in size, and neither affects outcomes.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
 use foldhash::HashMap;
 use ledger::Party;
+use ledger::controls::ControlledIssuer;
 use ledger::policy::PolicyState;
 use seams::sync::RwLock;
 
@@ -23,6 +25,8 @@ pub(crate) struct PolicyIndex {
     /// The checksum of each party's current state, so that a row cannot vanish or change unnoticed while the node runs.
     policy_checksums_by_party: HashMap<Party, Checksum>,
     has_unindexed_parties: bool,
+    /// The controlled issuers that have a policy, or whose controller has one.
+    pub(crate) controlled_issuers: BTreeSet<Party>,
     /// The cached policy states in two segments, newer first. When the newer segment is full, it replaces the older
     /// segment.
     cache: RwLock<[CacheSegment; 2]>,
@@ -35,6 +39,7 @@ fn checksum(row: &[u8]) -> Checksum {
 impl PolicyIndex {
     /// Records the checksum of a party's new policy state `row`, and evicts the party's old state from the cache.
     pub(super) fn insert(&mut self, party: Party, row: &[u8]) {
+        self.controlled_issuers.extend(ControlledIssuer::of_either_role(&party).map(ControlledIssuer::party));
         if self.policy_checksums_by_party.len() < INDEXED_PARTIES_MAX
             || self.policy_checksums_by_party.contains_key(&party)
         {

@@ -8,7 +8,9 @@ use client::strategy::Unsettled;
 use client::{BuildFault, Shortage, SignatureFault, visible_text};
 use injected_bugs::{InjectedBug, is_injected};
 use ledger::{LogTime, Rejection};
-use proto::problem::{Effect, ErrorFamily, MESSAGE_BYTES_MAX, codes, find_catalogue_entry, shorten_message};
+use proto::problem::{
+    Effect, ErrorFamily, MESSAGE_BYTES_MAX, codes, explain_rejection, find_catalogue_entry, shorten_message,
+};
 use proto::{Problem, ProblemKind};
 
 /// The resource kind that an error response reports when an amount is refused because it needs approval.
@@ -69,7 +71,12 @@ impl EngineError {
 
     /// Returns the error's name in the error catalogue.
     pub fn name(&self) -> &'static str {
-        find_catalogue_entry(self.code()).map_or("", |entry| entry.name)
+        let entry = if let Self::Rejected(rejection) = self {
+            explain_rejection(rejection)
+        } else {
+            find_catalogue_entry(self.code())
+        };
+        entry.map_or("", |entry| entry.name)
     }
 
     /// Returns the detail message, with invisible characters escaped.
@@ -133,7 +140,8 @@ fn depends_on_ledger_state(rejection: &Rejection) -> bool {
 
 impl Display for EngineError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} {}: {}", self.code(), self.name(), self.detail())
+        let (prefix, detail) = (format!("{} {}: ", self.code(), self.name()), self.detail());
+        write!(formatter, "{prefix}{}", detail.strip_prefix(&prefix).unwrap_or(&detail))
     }
 }
 

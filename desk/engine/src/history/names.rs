@@ -303,6 +303,7 @@ impl NameRegistry {
 
     pub(crate) fn signer(&self, party: &Party) -> Result<Arc<dyn Signer>, EngineError> {
         self.check_unblocked(party)?;
+        client::write::refuse_controller(party).map_err(|problem| EngineError::NoKey(problem.message))?;
         let signer = self.keys_of(party).map(|keys| -> Arc<dyn Signer> { keys });
         signer.ok_or_else(|| {
             let name = self.address_book().party_text(party);

@@ -36,6 +36,10 @@ pub struct SettlementView {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     redemption: bool,
+    /// True if the asset's issuer forced this payment from the payer's funds. Its reference is the issuer's.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    forced: bool,
     legs: Vec<SettlementLegView>,
     /// For a hold that was captured in part or with further legs: the captured amount, and then those legs. Present
     /// only in the response to an instruction and in a lookup by reference.
@@ -165,6 +169,7 @@ impl SettlementPresenter {
                 Some(_) | None => "payment",
             },
             redemption: record.is_redemption(),
+            forced: record.is_forced(),
             legs: self.leg_views(decimals, record.visible_legs()),
             net_legs: Vec::new(),
             references: references.collect(),

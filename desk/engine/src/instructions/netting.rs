@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ledger::controls::Restriction;
 use ledger::{AssetType, Leg, Rejection};
 use proto::Problem;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -191,6 +192,8 @@ impl NettingTask {
         let result = Box::pin(self.dependencies.settler.net_queued_trades(trades)).await;
         match &result {
             Ok(_) => *self.shared_book.netting.backoff() = None,
+            // The other trades can be netted at once, because the restricted ones are put on hold below.
+            Err(failure) if !failure.restricted_trades.is_empty() => {}
             Err(failure) => {
                 tracing::warn!(trades = set.len(), error = %failure.error, "a netting transaction failed");
                 self.shared_book.netting.record_failure(set.len(), failure);
@@ -205,7 +208,7 @@ impl NettingTask {
     fn handle_netting_failure(
         &self,
         set: &[NettingCandidate],
-        NettingFailure { trade_index: trade, error }: NettingFailure,
+        NettingFailure { trade_index: trade, error, restricted_trades }: NettingFailure,
     ) -> EngineError {
         if error.is_outcome_unknown() {
             return outcome_unknown_error("the netting transaction has no outcome yet").into();
@@ -214,8 +217,14 @@ impl NettingTask {
         // handles that case.
         let is_used = matches!(&error, EngineError::ReferenceTaken(_))
             || matches!(&error, EngineError::Rejected(it) if matches!(**it, Rejection::NoteRepeated { .. }));
-        if let Some(cause) = trade.and_then(|index| set.get(index)).filter(|_| !is_used) {
-            let reason = format!("the settlement attempt failed with {} {}", error.code(), error.name());
+        let describe_restriction = |(index, restriction)| {
+            let subject = if restriction == Restriction::Paused { "the asset" } else { "a payer or receiver" };
+            (index, format!(": {subject} is {restriction}"))
+        };
+        let causes = trade.filter(|_| !is_used).map(|index| (index, String::new()));
+        for (index, detail) in causes.into_iter().chain(restricted_trades.into_iter().map(describe_restriction)) {
+            let reason = format!("the settlement attempt failed with {} {}{detail}", error.code(), error.name());
+            let Some(cause) = set.get(index) else { continue };
             self.shared_book.with_book(|book| {
                 book.instructions_settling_together(cause.rank.1).into_iter().for_each(|it| book.suspend(it, &reason))
             });

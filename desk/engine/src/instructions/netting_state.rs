@@ -60,7 +60,11 @@ impl NettingState {
         self.backoff.lock()
     }
 
-    pub(super) fn record_failure(&self, trades: usize, NettingFailure { trade_index: trade, error }: &NettingFailure) {
+    pub(super) fn record_failure(
+        &self,
+        trades: usize,
+        NettingFailure { trade_index: trade, error, .. }: &NettingFailure,
+    ) {
         let mut backoff = self.backoff();
         let pause = backoff.map_or(INITIAL_BACKOFF, |previous| (previous.pause * 2).min(BACKOFF_MAX));
         let is_too_large = trade.is_none()

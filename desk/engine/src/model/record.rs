@@ -137,6 +137,12 @@ impl SettlementRecord {
         (self.event_kind, self.terms_id, self.nonce) == (EventKind::Paid, None, REDEMPTION_NONCE)
     }
 
+    /// Whether the asset's issuer made this payment from a holder's funds. The reference then belongs to the issuer.
+    pub fn is_forced(&self) -> bool {
+        (self.event_kind, self.terms_id) == (EventKind::Paid, None)
+            && ledger::controls::is_forced_payment(&self.legs, self.references.iter().map(|(owner, ..)| owner))
+    }
+
     /// If the settlement is a captured hold, returns its payment and the reference that an onward transfer would have.
     pub(crate) fn capture(&self) -> Option<(Leg, SettlementReference)> {
         let references = self.references.iter().filter(|(.., kind)| *kind == EventKind::Settled);

@@ -74,8 +74,8 @@ pub struct QueuedRequest {
     /// The first day on which the instruction may settle, in the desk's time zone, such as `2027-03-31`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settlement_date: Option<String>,
-    /// The last day on which settlement is attempted. The default is 30 days after the settlement date,
-    /// or after today if that is later.
+    /// The last day on which settlement is attempted. The default is 30 days after the first business day
+    /// that is neither before the settlement date nor before today.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_day: Option<String>,
     /// The funding priority, from 1 (highest) to 9. The default is 5.

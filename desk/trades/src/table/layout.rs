@@ -391,7 +391,10 @@ fn meaning_of(meanings: &BTreeMap<String, ColumnMeaning>, key: &str, cell: &str)
 }
 
 /// Returns the delimiters to try: the file's own delimiter if it is known, or else all supported delimiters.
-fn candidate_delimiters(source: &mut (impl Read + Seek), text_format: &TextFormat) -> Result<Vec<u8>, UnreadableFile> {
+pub(super) fn candidate_delimiters(
+    source: &mut (impl Read + Seek),
+    text_format: &TextFormat,
+) -> Result<Vec<u8>, UnreadableFile> {
     let known_delimiter = if text_format.is_sheet() { Some(b',') } else { declared_delimiter(source, text_format)? };
     Ok(known_delimiter.map_or(DELIMITERS.to_vec(), |known_delimiter| vec![known_delimiter]))
 }

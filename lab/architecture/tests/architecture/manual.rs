@@ -94,3 +94,9 @@ fn the_readme_links_to_every_page() {
         assert!(linked.iter().any(|link| path.starts_with(link)), "{} is not in the index", path.display());
     }
 }
+
+#[test]
+fn the_readme_is_short() {
+    let word_count = fs::read_to_string(workspace_root().join("README.md")).unwrap().split_whitespace().count();
+    assert!(word_count <= 900, "{word_count} words: move details to the manual");
+}

@@ -95,7 +95,7 @@ pub(super) fn policy_id_after(received: &ReceivedTransaction) -> Option<PolicyId
 }
 
 pub(super) struct ProvedLedger {
-    ledger: TestLedger,
+    pub(super) ledger: TestLedger,
     pub(super) policies: PolicyTable,
     pub(super) replay: Replay,
     /// The log time of the next batch.
@@ -177,15 +177,25 @@ impl ProvedLedger {
     /// Returns the evidence that a faulty ledger would produce if it committed `transactions` as its next batch without
     /// checking them. The real ledger is not changed.
     pub(super) fn force_commit(&self, transactions: &[ReceivedTransaction]) -> Vec<Chunk> {
+        self.force_outcome(transactions, &RecordedOutcome::Committed { chosen: Vec::new() })
+    }
+
+    /// Like [`Self::force_commit`], but gives every transaction this outcome.
+    pub(super) fn force_outcome(&self, transactions: &[ReceivedTransaction], outcome: &RecordedOutcome) -> Vec<Chunk> {
         let (frontier, log_time) = (self.replay.frontier(), self.now);
         let line = |received: &ReceivedTransaction| {
-            let (sequence, outcome) = (frontier.next, RecordedOutcome::Committed { chosen: Vec::new() });
+            let (sequence, outcome) = (frontier.next, outcome.clone());
+            let inputs =
+                if let Intent::Movements(it) = &received.transaction().body.intent { &it.inputs[..] } else { &[] };
+            let created_at = |it: &ledger::Input| {
+                self.ledger.state.unspent_outputs[&it.origin.output_id(&it.contract)].place.sequence
+            };
             let record = OutcomeRecord { sequence, transaction: received.id(), stamp: sequence, log_time, outcome };
             TransactionClaims {
                 record,
                 transaction: received.clone(),
                 response_stamp: None,
-                input_creation_log_positions: Vec::new(),
+                input_creation_log_positions: inputs.iter().map(created_at).collect(),
                 ledger_selected_inputs: Vec::new(),
             }
         };

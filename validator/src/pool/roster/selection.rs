@@ -44,8 +44,8 @@ pub(in crate::pool) struct ValidatorExclusions<'a> {
     pub(in crate::pool) validators: BTreeSet<Party>,
     /// Whether standby validators are excluded from the selection.
     pub(in crate::pool) excludes_standbys: bool,
-    /// Whether instances that do not support signing policies are excluded.
-    pub(in crate::pool) requires_policy_support: bool,
+    /// Instances that do not support this format are excluded.
+    pub(in crate::pool) required_format: crate::BundleFormat,
 }
 
 /// Excludes only the standby validators.
@@ -53,7 +53,7 @@ pub(super) static ONLY_STANDBYS: ValidatorExclusions<'static> = ValidatorExclusi
     called_instances: &NO_INSTANCES,
     validators: BTreeSet::new(),
     excludes_standbys: true,
-    requires_policy_support: false,
+    required_format: crate::BundleFormat::Plain,
 };
 static NO_INSTANCES: BTreeSet<ValidatorInstance> = BTreeSet::new();
 

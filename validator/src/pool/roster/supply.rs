@@ -101,7 +101,7 @@ impl ValidatorRoster {
             called_instances: &BTreeSet::new(),
             validators: BTreeSet::new(),
             excludes_standbys: standbys,
-            requires_policy_support: false,
+            required_format: crate::BundleFormat::Plain,
         };
         let mut due_instances: Vec<ValidatorInstance> =
             self.usable_instances(set, &exclusions).map(|(instance, _)| instance.clone()).collect();

@@ -148,7 +148,7 @@ fn history_warnings(change: &GovernedChange) -> Vec<String> {
     risks.extend(restored.map(|restored| {
         format!(
             "Whatever was settled after {} is undone, and can be PAID AGAIN. Sign only if the old cluster never runs \
-             again, and `seriatim verify backup` shows you this head and this state.",
+             again, and `seriatim backup verify` shows you this head and this state.",
             format_time(restored.head.log_time)
         )
     }));

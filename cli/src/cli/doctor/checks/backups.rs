@@ -97,7 +97,7 @@ pub(super) fn check_backup(inputs: &CheckInputs<'_>) -> CheckResult {
 /// Checks that the repository has a snapshot and every batch after it. `stored_batch` is the last batch that the backup
 /// process reported storing, so a log that ends earlier has been truncated.
 fn check_backup_restorable(contents: &wire::RepositoryReport, stored_batch: u64, outcome: &mut CheckResult) {
-    const SNAPSHOT_REMEDY: &str = "stop the backup process, take a snapshot with `seriatim backups run --once`, and start the process \
+    const SNAPSHOT_REMEDY: &str = "stop the backup process, take a snapshot with `seriatim backup run --once`, and start the process \
         again. Check that no lifecycle rule deletes objects (docs/runbooks/object-storage.md)";
     let Some(snapshot) = contents.snapshot_batch else {
         return outcome.add_finding(

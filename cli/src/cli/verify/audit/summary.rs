@@ -1,5 +1,6 @@
 //! The final report of `verify ledger`, which lists the verified facts and the unverified assumptions.
 
+use client::AddressBook;
 use client::trust::{Continuity, Trust, TrustUpdate};
 use client::{AuditOptions, AuditReport, ProverRemoval, UnprovedVerdict, quoted_text};
 use json::proofs::to_batch_range_views;
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::archived::ArchiveFindings;
 use crate::cli::backups::{archived_restore_json, describe_offline_head, format_archived_restore};
+use crate::cli::text::format_count;
 use crate::cli::trust::{format_trust_update, trust_update_json};
 use crate::cli::verify::supply::AssetSupply;
 use crate::cli::verify::trust::TrustContext;
@@ -296,7 +298,10 @@ impl AuditSummary {
         self.print_governors();
         if is_verified {
             println!("supply after batch {last}:{}", if self.supplies.is_empty() { " no asset" } else { "" });
-            self.supplies.iter().for_each(|supply| println!("  {}", supply.to_text()));
+            // Names only accompany the addresses, so a missing or unreadable address book does not matter.
+            let path = std::env::var_os("SERIATIM_ADDRESS_BOOK").unwrap_or(AddressBook::FILE.into());
+            let book = AddressBook::load(path.as_ref()).unwrap_or_default();
+            self.supplies.iter().for_each(|supply| println!("  {}", supply.to_text(&book)));
         }
         self.trust_context.print_assumptions();
     }
@@ -307,21 +312,23 @@ impl AuditSummary {
             println!("started: after batch {}, from a checkpoint", self.start_batch);
         }
         println!(
-            "replayed: {} transactions in {} batches; every outcome is correct, and all {} signatures are valid",
-            audit.transactions, audit.batches, self.report.signatures
+            "replayed: {} in {}, with {}; every outcome and signature is valid",
+            format_count(audit.transactions, "transaction"),
+            format_count(audit.batches, "batch"),
+            format_count(self.report.signatures, "signature")
         );
         println!(
-            "order: {} of {} transactions ({:.2} %) were checked against a head that their clients signed, and \
-             all against the nodes' stamps",
+            "order: real-time order was checked against the nodes' stamps, and for {} of {} ({:.2} %) against a \
+             head that the client signed",
             self.report.client_ordered_transactions,
-            audit.transactions,
+            format_count(audit.transactions, "transaction"),
             self.real_time_order_check_coverage() * 100.0
         );
         let Some(signed) = &self.report.head else { return };
         println!(
-            "signed: the replayed history is covered by a head that {} or more of the {} nodes signed",
+            "signed: at least {} of {} signed a head that covers the replayed history",
             nodes.required,
-            nodes.keys.len()
+            format_count(nodes.keys.len(), "node")
         );
         if signed.head.batch > last {
             println!("not replayed: batches {} to {} of that head", last + 1, signed.head.batch);
@@ -337,11 +344,14 @@ impl AuditSummary {
         }
         let provers_text = match self.trust() {
             Some(_) if options.required == 0 => "the required number of trusted provers".to_owned(),
-            Some(_) | None => format!("{} or more of the {} provers", options.required, options.provers.len()),
+            Some(_) | None => {
+                format!("at least {} of {}", options.required, format_count(options.provers.len(), "prover"))
+            }
         };
         println!(
-            "attested: {} batches of the range, with {} transactions, by {provers_text}",
-            audit.attested_batches, audit.attested_transactions
+            "attested: {} with {}, by {provers_text}",
+            format_count(audit.attested_batches, "batch"),
+            format_count(audit.attested_transactions, "transaction")
         );
         let batches_without_signatures =
             audit.attested_batches.saturating_sub(self.report.batches_attested_with_signatures);

@@ -8,6 +8,7 @@ use std::path::Path;
 use client::{Total, quoted_text};
 use json::policies::PolicyChangeView;
 use ledger::books::hold::without_hold_marker_leg;
+use ledger::controls::{ControlledIssuer, Flag, Force, issuers_of_moved_assets};
 use ledger::{
     Allocation, AssetType, Body, Command, Contract, Intent, Leg, LogTime, Movements, Note, Party, Quantity, Terms,
     TermsAction, Unlock,
@@ -16,6 +17,7 @@ use seams::shell;
 use serde_json::json;
 
 use super::super::history::format_log_time;
+use super::super::issuer::describe_control;
 use super::super::policy::{action_text, policy_change_warnings};
 use super::difference::format_policy_difference;
 use super::file::{RequestedOperation, SigningRequest};
@@ -31,7 +33,11 @@ impl SigningRequest {
                 .with_descriptions(self.asset_descriptions.iter().map(|it| it.first.description.clone())),
         );
         let mut effects: Vec<_> = self.bodies().iter().flat_map(|body| formatter.describe_transaction(body)).collect();
-        let (party, ledger) = (formatter.0.format_party(&self.party), quoted_text(&self.ledger));
+        let party = match ControlledIssuer::of_controller(&self.party) {
+            Some(issuer) => format!("the controller of {}", formatter.0.format_party(&issuer.party())),
+            None => formatter.0.format_party(&self.party),
+        };
+        let ledger = quoted_text(&self.ledger);
         let mut lines = vec![format!("Request {}\nfor {party} on ledger {ledger}\n", self.fingerprint())];
         let (mut warnings, deadline) = (Vec::new(), self.bodies().iter().map(earliest_expiry).min());
         lines.extend(effects.clone());
@@ -140,6 +146,10 @@ fn earliest_expiry(body: &Body) -> LogTime {
     })
 }
 
+fn moves_funds(body: &Body) -> bool {
+    issuers_of_moved_assets(&body.intent).next().is_some()
+}
+
 struct TransactionFormatter(NameFormatter);
 
 impl TransactionFormatter {
@@ -152,6 +162,20 @@ impl TransactionFormatter {
             }
             Intent::Command(Command::Settle { terms }) => vec![self.describe_terms(TermsAction::Settle, terms)],
         };
+        match Force::of(body) {
+            Some(Force::Transfer(leg)) => {
+                lines.insert(0, format!("FORCE a transfer without the payer's consent: {}", self.describe_leg(&leg)))
+            }
+            Some(Force::Release) => {
+                lines.insert(0, "FORCE a release or merge of a holder's funds, without its consent".to_owned())
+            }
+            None if body.signers.iter().any(|party| ControlledIssuer::of_controller(party).is_some())
+                && moves_funds(body) =>
+            {
+                lines.insert(0, "OVERRIDE every freeze, pause and allow list for the following".to_owned());
+            }
+            None => {}
+        }
         lines.extend(body.notes.iter().map(|note| match note {
             Note::Reference { party, reference, .. } => self.0.format_reference(party, reference),
             Note::Description(it) => {
@@ -186,6 +210,10 @@ impl TransactionFormatter {
         let consumed_contracts = inputs.iter().map(|input| (&input.contract, false));
         for (contract, is_created) in consumed_contracts.chain(outputs.iter().map(|output| (output, true))) {
             let (holder, asset) = (self.0.format_party(&contract.holder()), contract.asset());
+            if let Some((issuer, control)) = Flag::of(contract).and_then(Flag::control) {
+                lines.push(describe_control(self.0.address_book(), issuer, (control, is_created)));
+                continue;
+            }
             match contract {
                 Contract::Position(position) => {
                     let units = position.quantity.minor_units();

@@ -9,8 +9,9 @@ use std::path::Path;
 
 use anyhow::{Context, Error, ensure};
 use borsh::{BorshDeserialize, BorshSerialize};
-use client::{Client, PolicyStatus, Prepared, SignatureFault};
+use client::{Client, Consistency, PolicyStatus, Prepared, SignatureFault};
 use ledger::check::{LedgerIdentity, check_structure};
+use ledger::controls::{ControlledIssuer, Flag};
 use ledger::description::{SignedDescription, assets_of};
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::policy::{
@@ -23,9 +24,9 @@ use ledger::{AssetType, AtomicGroupId, Body, ClusterId, Intent, Limits, Party, S
 use super::super::armor::{self, REQUEST_KIND};
 use super::super::keyring::AvailableKey;
 
-/// The newest version of the request file format. Version 2 adds asset descriptions; a request without them is written
-/// as version 1.
-const FORMAT_VERSION: u8 = 2;
+/// The newest version of the request file format. Version 2 adds asset descriptions, and version 3 the controller's
+/// part of a forced transfer. A request is written in the oldest version that can hold it.
+const FORMAT_VERSION: u8 = 3;
 /// The length of a signing request's fingerprint, in bytes. It is long enough to prevent the preparer from finding a
 /// collision.
 const FINGERPRINT_BYTES: usize = 20;
@@ -44,6 +45,9 @@ pub(in crate::cli::wallet) struct SigningRequest {
     signatures_by_key: BTreeMap<PublicKey, Vec<Signature>>,
     #[borsh(skip)]
     pub(super) asset_descriptions: Vec<SignedDescription>,
+    /// For a forced transfer, the same request for the issuer's controller, whose officers sign the same file.
+    #[borsh(skip)]
+    controller_request: Option<Box<Self>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -71,6 +75,18 @@ impl SigningRequest {
         status: &PolicyStatus,
         operation: RequestedOperation,
     ) -> anyhow::Result<Self> {
+        let mut request = Self::for_party(client, status, operation).await?;
+        if let Some(controller) = request.required_controller() {
+            let status = client.policy(&controller, Consistency::Linearizable).await?;
+            request.controller_request =
+                Some(Box::new(Self::for_party(client, &status, request.operation.clone()).await?));
+        }
+        request.asset_descriptions = client.signed_descriptions(request.assets()).await?;
+        request.validate().context("the request cannot be prepared")?;
+        Ok(request)
+    }
+
+    async fn for_party(client: &Client, status: &PolicyStatus, operation: RequestedOperation) -> anyhow::Result<Self> {
         let (party, mut policy) = (status.party, None);
         if let Some((id, current)) = status.id().zip(status.policy()) {
             let mut previous_ids =
@@ -80,17 +96,26 @@ impl SigningRequest {
             policy = Some((previous, current.clone()));
         }
         let ledger = client.cluster().await?.name.clone();
-        let mut request = Self {
+        Ok(Self {
             ledger,
             party,
             policy_with_previous_id: policy,
             operation,
             signatures_by_key: BTreeMap::new(),
             asset_descriptions: Vec::new(),
-        };
-        request.asset_descriptions = client.signed_descriptions(request.assets()).await?;
-        request.validate().context("the request cannot be prepared")?;
-        Ok(request)
+            controller_request: None,
+        })
+    }
+
+    /// Returns the controller of the request's party, if it must sign too.
+    fn required_controller(&self) -> Option<Party> {
+        let controller = ControlledIssuer::of(&self.party)?.controller();
+        self.bodies().iter().any(|body| body.signers.contains(&controller)).then_some(controller)
+    }
+
+    /// Returns the part of the request for each party that must sign.
+    pub(super) fn parts(&self) -> impl Iterator<Item = &Self> {
+        [self].into_iter().chain(self.controller_request.as_deref())
     }
 
     pub(in crate::cli::wallet) fn read(path: &Path) -> anyhow::Result<Self> {
@@ -102,8 +127,14 @@ impl SigningRequest {
         let (version, content) = armor::decode(text, REQUEST_KIND, FORMAT_VERSION).map_err(Error::msg)?;
         let request = match version {
             1 => Self::try_from_slice(&content),
-            _ => borsh::from_slice(&content)
-                .map(|(request, descriptions)| Self { asset_descriptions: descriptions, ..request }),
+            2 => {
+                borsh::from_slice(&content).map(|(request, asset_descriptions)| Self { asset_descriptions, ..request })
+            }
+            _ => borsh::from_slice(&content).map(|(request, asset_descriptions, controller)| Self {
+                asset_descriptions,
+                controller_request: Some(controller),
+                ..request
+            }),
         };
         let request = request.context("the file was not written by a wallet")?;
         request.validate().context("the request was altered, so do not sign it, and have it prepared again")?;
@@ -111,9 +142,12 @@ impl SigningRequest {
     }
 
     fn to_text(&self) -> String {
-        match self.asset_descriptions.is_empty() {
-            true => armor::encode(REQUEST_KIND, 1, &canonical_bytes(self)),
-            false => armor::encode(REQUEST_KIND, FORMAT_VERSION, &canonical_bytes(&(self, &self.asset_descriptions))),
+        match (&self.asset_descriptions[..], &self.controller_request) {
+            ([], None) => armor::encode(REQUEST_KIND, 1, &canonical_bytes(self)),
+            (descriptions, None) => armor::encode(REQUEST_KIND, 2, &canonical_bytes(&(self, descriptions))),
+            (descriptions, Some(controller)) => {
+                armor::encode(REQUEST_KIND, 3, &canonical_bytes(&(self, descriptions, controller)))
+            }
         }
     }
 
@@ -121,7 +155,9 @@ impl SigningRequest {
         let mut assets: BTreeSet<_> = self.bodies().iter().flat_map(assets_of).collect();
         for body in self.bodies() {
             if let Intent::Movements(movements) = &body.intent {
-                assets.extend(movements.inputs.iter().map(|input| input.contract.asset()));
+                let contracts = movements.inputs.iter().map(|input| &input.contract);
+                assets
+                    .extend(contracts.filter(|contract| Flag::of(contract).is_none()).map(|contract| contract.asset()));
             }
         }
         assets
@@ -147,12 +183,16 @@ impl SigningRequest {
             "the requests differ: all officers must sign copies of one file"
         );
         self.signatures_by_key.extend(copy.signatures_by_key);
-        Ok(())
+        self.controller_request.as_mut().zip(copy.controller_request).map_or(Ok(()), |(own, copy)| own.merge(*copy))
     }
 
     fn validate(&self) -> anyhow::Result<()> {
         let (cluster, messages) = (ClusterId::of_name(&self.ledger), self.messages_to_sign());
         ensure!(!messages.is_empty(), "it is empty");
+        let controller = self.controller_request.as_ref().map(|it| (it.party, &it.ledger, &it.operation));
+        let expected = self.required_controller().map(|party| (party, &self.ledger, &self.operation));
+        ensure!(controller == expected, "its part for the controller does not match it");
+        self.controller_request.iter().try_for_each(|request| request.validate())?;
         if let RequestedOperation::ChangePolicy(change) = &self.operation {
             let is_bound = (change.cluster, change.party, change.previous) == (cluster, self.party, self.policy_id());
             ensure!(is_bound, "its change is for another ledger, party or policy");
@@ -174,7 +214,7 @@ impl SigningRequest {
             ensure!(is_valid, "its description of {} is not valid for it", first.description.asset);
         }
         for (key, signatures) in &self.signatures_by_key {
-            let is_valid = self.accepts_signer(key)
+            let is_valid = self.is_in_own_quorum(key)
                 && signatures.len() == messages.len()
                 && messages.iter().zip(signatures).all(|(message, signature)| key.verifies(message, signature));
             ensure!(is_valid, "the signature of {key} is not valid for it");
@@ -218,7 +258,8 @@ impl SigningRequest {
 
     /// Returns a short hash of the signed content, which signers can compare out of band.
     pub(super) fn fingerprint(&self) -> String {
-        let hash = tagged_hash(b"seriatim request", &[self.party.as_bytes(), self.messages_to_sign().as_flattened()]);
+        let messages: Vec<_> = self.parts().flat_map(Self::messages_to_sign).collect();
+        let hash = tagged_hash(b"seriatim request", &[self.party.as_bytes(), messages.as_flattened()]);
         hash[..FINGERPRINT_BYTES].chunks(2).map(hex::encode).collect::<Vec<_>>().join("-")
     }
 
@@ -244,11 +285,15 @@ impl SigningRequest {
 
     /// Whether this key belongs to a quorum that must sign the request.
     pub(in crate::cli::wallet) fn accepts_signer(&self, key: &PublicKey) -> bool {
+        self.parts().any(|part| part.is_in_own_quorum(key))
+    }
+
+    fn is_in_own_quorum(&self, key: &PublicKey) -> bool {
         self.required_quorums_by_role().iter().any(|(_, quorum)| quorum.keys.contains(key))
     }
 
     pub(super) fn signers(&self) -> impl Iterator<Item = &PublicKey> {
-        self.signatures_by_key.keys()
+        self.parts().flat_map(|part| part.signatures_by_key.keys())
     }
 
     pub(super) fn missing_signatures(&self) -> Vec<MissingSignatures> {
@@ -258,7 +303,9 @@ impl SigningRequest {
             count: quorum.missing(&signed),
             eligible_keys: quorum.keys.into_iter().filter(|key| !signed.contains_key(key)).collect(),
         });
-        missing.filter(|missing| missing.count > 0).collect()
+        let controller = self.controller_request.iter().flat_map(|request| request.missing_signatures());
+        let controller = controller.map(|missing| MissingSignatures { role: "controller", ..missing });
+        missing.filter(|missing| missing.count > 0).chain(controller).collect()
     }
 
     /// Returns an error that lists the missing signatures, unless the request is fully signed.
@@ -290,11 +337,16 @@ impl SigningRequest {
     }
 
     async fn sign(&mut self, key: &AvailableKey) -> anyhow::Result<()> {
-        let mut signatures = Vec::new();
-        for message in self.messages_to_sign() {
-            signatures.push(key.sign(message).await?);
+        if let Some(request) = &mut self.controller_request {
+            Box::pin(request.sign(key)).await?;
         }
-        self.signatures_by_key.insert(key.public_key(), signatures);
+        if self.is_in_own_quorum(&key.public_key()) {
+            let mut signatures = Vec::new();
+            for message in self.messages_to_sign() {
+                signatures.push(key.sign(message).await?);
+            }
+            self.signatures_by_key.insert(key.public_key(), signatures);
+        }
         Ok(())
     }
 
@@ -316,6 +368,8 @@ impl SigningRequest {
         member: usize,
         prepared: Prepared,
     ) -> Result<Prepared, SignatureFault> {
+        let prepared =
+            self.controller_request.iter().try_fold(prepared, |it, part| part.add_collected_signatures(member, it))?;
         self.signatures_for_message(member).into_iter().try_fold(prepared, |prepared, (key, signature)| {
             match self.policy_id() {
                 Some(policy) => prepared.add_policy_signature(self.party, policy, key, signature),
@@ -355,6 +409,7 @@ mod tests {
                 operation,
                 signatures_by_key: BTreeMap::new(),
                 asset_descriptions: Vec::new(),
+                controller_request: None,
             };
             for asset in request.assets() {
                 let description = AssetDescription { asset, name: "X".parse().unwrap(), decimals: 2 };

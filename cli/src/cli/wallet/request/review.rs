@@ -97,10 +97,11 @@ async fn compare_policy_and_assets_with_ledger(
     for claimed in request.asset_descriptions.iter().map(|signed| &signed.first.description) {
         is_same &= client.description(&claimed.asset, Consistency::Linearizable).await?.as_ref() == Some(claimed);
     }
-    Ok(Some((
-        client.policy(&request.party, Consistency::Linearizable).await?.id() != request.policy_id(),
-        is_same,
-    )))
+    let mut has_policy_changed = false;
+    for part in request.parts() {
+        has_policy_changed |= client.policy(&part.party, Consistency::Linearizable).await?.id() != part.policy_id();
+    }
+    Ok(Some((has_policy_changed, is_same)))
 }
 
 impl ReviewContext {

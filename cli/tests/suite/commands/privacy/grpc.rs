@@ -1,6 +1,8 @@
 //! Calls any gRPC method by name, with a request for Alice's private data.
 
 use bytes::{Buf, BufMut, Bytes};
+use ledger::controls::{ControlledIssuer, Powers};
+use ledger::policy::PublicKey;
 use prost::Message;
 use proto::{Problem, ProblemKind, wire};
 use tonic::Status;
@@ -101,6 +103,19 @@ pub(super) fn request(venue: &Venue, method: &str, variant: &str, credentials: V
             passes: credentials,
         }
         .encode_to_vec(),
+        // The controlled asset has no holders. The tests of issuer controls check who reads those of a real one.
+        "ListHolders" | "GetHolder" => {
+            let issuer = ControlledIssuer::new(&PublicKey::Ed25519([0; 32]), Powers::default()).party();
+            let asset =
+                Some(proto::convert::asset_to_wire(&ledger::AssetType { issuer, symbol: "USD".parse().unwrap() }));
+            let holder = issuer.as_bytes().to_vec().into();
+            match method.ends_with("GetHolder") {
+                true => {
+                    wire::GetHolderRequest { asset, holder, passes: credentials, ..Default::default() }.encode_to_vec()
+                }
+                false => wire::ListHoldersRequest { asset, passes: credentials, ..Default::default() }.encode_to_vec(),
+            }
+        }
         "GetBalances" => {
             wire::GetBalancesRequest { owner: party, passes: credentials, ..Default::default() }.encode_to_vec()
         }

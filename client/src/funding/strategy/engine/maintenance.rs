@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
+use std::time::Duration;
 
+use ledger::controls::RestrictionNotice;
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Contract, Quantity};
 use proto::Problem;
@@ -12,7 +14,7 @@ use tokio::time::Instant;
 
 use super::super::attempt::{AttemptResult, TransactionDraft, may_succeed_later};
 use super::super::funds::{Funds, Stock, is_paid_by, quantity_of, saturating_sum};
-use super::super::request::{PendingRequest, QueueKind};
+use super::super::request::{PendingRequest, QueueKind, Unsettled};
 use super::super::selection::{InputSelector, Selection};
 use super::{Engine, HoldingsTask, MergePolicy, QueueId, RefreshMode, TransactionPurpose};
 use crate::connection::holdings::skip_overflowing;
@@ -23,6 +25,8 @@ const OTHER_PROCESSES_SHARING_KEY_MAX: usize = 8;
 /// The number of surplus positions, left for other processes with the same key, that triggers a merge. It exceeds the
 /// number of exact-amount positions that a process creates to conceal its balance.
 const SURPLUS_POSITIONS_MERGE_THRESHOLD: usize = 512;
+/// The pause after an issuer's controls have rejected a merge or split. The ledger records every such attempt.
+const RESTRICTED_MAINTENANCE_PAUSE: Duration = Duration::from_secs(600);
 
 impl Engine {
     /// Sends a merge or split transaction that carries no requests. `needed_by` is the queue whose first request is
@@ -61,6 +65,10 @@ impl Engine {
             return;
         }
         self.maintenance_suspended_assets.insert(asset);
+        if matches!(result, AttemptResult::Failed(Unsettled::Rejected(rejection)) if RestrictionNotice::of(rejection).is_some())
+        {
+            self.restricted_until_by_asset.insert(asset, Instant::now() + RESTRICTED_MAINTENANCE_PAUSE);
+        }
         if self.awaits_split_outputs(&asset) {
             self.handle_split_failure(asset, result);
         } else if let Some(id) = needed_by {
@@ -94,6 +102,7 @@ impl Engine {
             if !self.activity_by_asset.contains_key(asset)
                 || self.assets_under_maintenance.contains_key(asset)
                 || self.maintenance_suspended_assets.contains(asset)
+                || self.restricted_until_by_asset.get(asset).is_some_and(|until| Instant::now() < *until)
             {
                 continue;
             }

@@ -19,7 +19,7 @@ pub struct ChangeView {
     party: String,
     /// The signed changes of the party's total balances, which include locked funds. They add up to those balances.
     changes: Vec<ExactAmount>,
-    /// `payment`, `issue`, `redemption`, `trade` or `other`. A hold is a `payment` in the state `proposed`.
+    /// `payment`, `issue`, `redemption`, `trade`, `forced` or `other`. A hold is a `payment` in the state `proposed`.
     kind: &'static str,
     /// `proposed`, `settled`, `rejected`, `withdrawn` or `expired`.
     state: &'static str,

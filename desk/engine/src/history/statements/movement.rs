@@ -34,10 +34,13 @@ pub enum MovementKind {
     Transfer,
     Unknown,
     Gap,
+    // JSON shows this as a payment with a flag, because generated clients refuse new values.
+    #[serde(skip)]
+    Forced,
 }
 
 impl MovementKind {
-    /// Returns the name used in JSON.
+    /// Returns the name used in statement files.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Payment => "payment",
@@ -48,6 +51,7 @@ impl MovementKind {
             Self::Transfer => "transfer",
             Self::Unknown => "unknown",
             Self::Gap => "gap",
+            Self::Forced => "forced",
         }
     }
 }
@@ -65,7 +69,7 @@ pub struct Movement {
     pub counterparty: Option<Party>,
     /// The party's own reference.
     pub reference: Option<SettlementReference>,
-    /// The counterparty's reference.
+    /// The counterparty's reference, or the issuer's for a forced transfer.
     pub counterparty_reference: Option<SettlementReference>,
     /// The journal position of the event that caused the movement.
     pub event_position: Option<u64>,
@@ -87,10 +91,13 @@ impl Movement {
     fn with_event(self, event: &SettlementRecord, party: &Party, leg: usize) -> Self {
         let other_party = event.legs.get(leg).map(|leg| if leg.payer == *party { leg.receiver } else { leg.payer });
         let counterparty = other_party.filter(|other_party| other_party != party);
+        let other_owner =
+            if event.is_forced() { Some(self.asset.issuer).filter(|issuer| issuer != party) } else { counterparty };
         Self {
+            kind: if event.is_forced() { MovementKind::Forced } else { self.kind },
             counterparty,
             reference: event.reference_of(party),
-            counterparty_reference: counterparty.and_then(|other_party| event.reference_of(&other_party)),
+            counterparty_reference: other_owner.and_then(|owner| event.reference_of(&owner)),
             event_position: Some(event.journal_position),
             ..self
         }

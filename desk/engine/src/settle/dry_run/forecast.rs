@@ -24,6 +24,7 @@ const REFERENCES_AND_PROPOSALS_MAX: usize = 200_000;
 const REDEEM_VERB: &str = "redeem";
 const FUNDING_DEPENDENCY_WARNING: &str = "this instruction needs funds from earlier instructions in the request, which run concurrently: send it after \
      they have settled";
+const RESTRICTION_WARNING: &str = "the asset's issuer may have restricted a counterparty, which this desk cannot check";
 
 #[derive(Debug, Default)]
 pub(super) struct DryRunForecast {
@@ -306,6 +307,7 @@ impl DryRunForecast {
         reference: Option<&SettlementReference>,
     ) -> Result<DryRunView, EngineError> {
         let needs_earlier_funds = self.check_funds(desk, &step.debited_legs).await?;
+        let has_unchecked_party = step.check_restrictions(desk).await?;
         let name = desk.names.address_book().party_text(&party);
         let legs = match step.legs[..] {
             [leg] if step.summary_verb == REDEEM_VERB => {
@@ -321,10 +323,9 @@ impl DryRunForecast {
         let terms = step.swap.as_ref().map(|(terms, _)| *terms);
         self.swaps.extend(step.swap);
         let view = dry_run_view(reference, terms, format!("{name} would {}: {legs}", step.summary_verb), false);
-        Ok(DryRunView {
-            warnings: Vec::from_iter(needs_earlier_funds.then(|| FUNDING_DEPENDENCY_WARNING.to_owned())),
-            ..view
-        })
+        let warnings = [(needs_earlier_funds, FUNDING_DEPENDENCY_WARNING), (has_unchecked_party, RESTRICTION_WARNING)];
+        let warnings = warnings.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned());
+        Ok(DryRunView { warnings: warnings.collect(), ..view })
     }
 
     /// Checks that the payers have sufficient funds. Returns whether any payer depends on funds received earlier in the
@@ -373,6 +374,29 @@ impl DryRunForecast {
 }
 
 impl PredictedEffect {
+    /// Fails if an issuer's controls would stop the instruction. Returns whether a party's restriction is unreadable.
+    async fn check_restrictions(&self, desk: &DryRunService) -> Result<bool, EngineError> {
+        let is_checked = |leg: &&Leg| match self.kind {
+            EventKind::Proposed => self.debited_legs.iter().any(|debited| debited.asset == leg.asset),
+            EventKind::Paid | EventKind::Issued | EventKind::Settled => true,
+            EventKind::Withdrawn | EventKind::Rejected | EventKind::Expired => false,
+        };
+        let mut has_unchecked_party = false;
+        for Leg { payer, receiver, asset, .. } in self.legs.iter().filter(is_checked) {
+            for (party, is_payer) in [(payer, true), (receiver, false)] {
+                let restriction = match desk.client.restriction(asset, *party).await {
+                    Err(Problem { kind: ProblemKind::Unauthenticated | ProblemKind::Forbidden, .. }) => {
+                        has_unchecked_party = true;
+                        continue;
+                    }
+                    read => read?,
+                };
+                restriction.and_then(|it| it.rejection(asset, is_payer)).map_or(Ok(()), Err)?;
+            }
+        }
+        Ok(has_unchecked_party)
+    }
+
     /// Predicts the settlement of `legs`, for which each payer needs only its net payment.
     fn net(
         summary_verb: &'static str,

@@ -105,7 +105,7 @@ async fn two_parties_swap_manually_and_the_proof_verifies_offline() {
     assert!(verified.status.success(), "{verified:?}");
     assert_eq!(
         (
-            said.matches("1 of the 1 named provers proved").count(),
+            said.matches("attested by 1 of 1 trusted prover").count(),
             said.starts_with("settled: ") && said.contains("1000.50 USD")
         ),
         (2, true),

@@ -77,6 +77,9 @@ pub(crate) struct SimArguments {
     /// submit transactions
     #[arg(long, conflicts_with_all = ["desks", "day", "archive", "impairments", "swaps", "sdk", "policies", "governors", "steal"])]
     books: bool,
+    /// Freeze holders, pause their asset and force transfers across pruning and restores, while the holders pay
+    #[arg(long, conflicts_with_all = ["desks", "day", "books", "archive", "impairments", "swaps", "sdk", "policies", "governors", "steal"])]
+    controls: bool,
     /// Simulate a pruning ledger with an archive, and audit it from the first batch. Some seeds have governors or a
     /// restore. Required for the faults ReplaceProverKey, EraseProver, InterruptArchive, CorruptCopies, DamageArchive
     /// and SecondRepository
@@ -331,6 +334,8 @@ fn save_failing_seed(file: &mut File, options: &SimulationOptions) -> anyhow::Re
         _ if options.runs_settlement_day => "day ",
         _ if options.runs_bookkeeping && options.is_private => "private books ",
         _ if options.runs_bookkeeping => "books ",
+        _ if options.runs_controls && options.is_private => "private controls ",
+        _ if options.runs_controls => "controls ",
         (true, _) if options.is_private => "private desks ",
         (true, _) => "desks ",
         (false, _) if options.is_private => "private ",
@@ -351,6 +356,7 @@ fn simulation_options(arguments: &SimArguments, seed: u64) -> SimulationOptions 
         runs_desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
         runs_settlement_day: arguments.day,
         runs_bookkeeping: arguments.books,
+        runs_controls: arguments.controls,
         runs_archive: arguments.archive,
         injects_impairments: arguments.impairments,
         runs_swaps: arguments.swaps,
