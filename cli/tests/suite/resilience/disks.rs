@@ -63,6 +63,15 @@ impl SmallDisk {
         file.set_len(length.saturating_sub(free_bytes.saturating_sub(available()))).unwrap();
         filler
     }
+
+    /// Fills the disk while the node is paused. A running node could measure the half-filled disk and start a snapshot
+    /// to free space, and would exit when the filler takes the room for that snapshot.
+    fn fill_at_once(&self, node: &NodeProcess) -> PathBuf {
+        node.process.pause();
+        let filler = self.fill(0);
+        node.process.resume();
+        filler
+    }
 }
 
 impl Drop for SmallDisk {
@@ -78,7 +87,7 @@ async fn a_node_whose_disk_another_program_fills_refuses_writes_restarts_and_los
     let data = disk.path().join("data");
     let mut node = NodeProcess::start(&data, 1).unwrap();
     let acknowledged = commit_many(&node.client(), 20).await;
-    let filler = disk.fill(0);
+    let filler = disk.fill_at_once(&node);
     for _ in 0..2 {
         let client = Client::builder().endpoint(&node.grpc_address).deadline(Duration::from_secs(2)).connect().unwrap();
         eventually(|| async {
@@ -96,13 +105,22 @@ async fn a_node_whose_disk_another_program_fills_refuses_writes_restarts_and_los
         disk.fill(0);
         node = NodeProcess::start(&data, 1).unwrap();
     }
-    // A snapshot would stop the node now, so it is refused until there is room.
+    fs::remove_file(filler).unwrap();
+    commit_sample_transaction(&node.client()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long; needs root"]
+async fn a_snapshot_that_would_not_fit_is_refused_until_there_is_room() {
+    let disk = SmallDisk::mount();
+    // Leave more than the reserve, but too little for the ballast, which would make room for a snapshot.
+    disk.fill(60 << 20);
+    let node = NodeProcess::start(&disk.path().join("data"), 1).unwrap();
+    commit_sample_transaction(&node.client()).await;
+    let filler = disk.fill_at_once(&node);
     eventually(|| async {
-        disk.fill(0);
-        // Outlast the node's next measurement of its free space.
-        tokio::time::sleep(Duration::from_millis(500)).await;
         http_get(&node.http_address, "/health/conditions")
-            .filter(|it| String::from_utf8_lossy(it).contains("disk_full"))
+            .filter(|conditions| String::from_utf8_lossy(conditions).contains("disk_reserve"))
     })
     .await;
     let admin = AdminClient::connect(format!("http://{}", node.grpc_address)).await.unwrap();
