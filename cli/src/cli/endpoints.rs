@@ -229,6 +229,19 @@ impl Endpoints {
         (self.addresses != LOCAL_NODES).then_some(&self.addresses)
     }
 
+    /// Returns a copy without the default addresses that no node uses, if all members respond at the others. A command
+    /// that consults every node would otherwise report those addresses as unreachable nodes.
+    pub(crate) async fn without_unused_defaults(&self, ledger: ClusterId) -> Self {
+        let find_used = async {
+            let client = self.client_builder().ok()?.ledger(ledger).connect().ok()?;
+            let responses = self.addresses.iter().zip(client.survey().await.ok()?);
+            let used: Vec<_> = responses.filter_map(|(address, found)| found.ok().map(|_| address.clone())).collect();
+            (!used.is_empty() && used.len() >= client.fetch_cluster().await.ok()?.members.len()).then_some(used)
+        };
+        let used = if self.explicit_addresses().is_none() { find_used.await } else { None };
+        Self { addresses: used.unwrap_or_else(|| self.addresses.clone()), ..self.clone() }
+    }
+
     /// Returns a copy of these endpoints with the HTTP/2 flow control window sized for a download limited to
     /// `bytes_per_second`.
     pub(crate) fn tuned_for_transfer_rate(&self, bytes_per_second: Option<u64>) -> Self {

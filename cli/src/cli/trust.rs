@@ -188,6 +188,8 @@ async fn update(
 ) -> anyhow::Result<()> {
     let mut file = TrustFile::open(path)?;
     let client = endpoints
+        .without_unused_defaults(file.trust().cluster())
+        .await
         .client_builder()?
         .ledger(file.trust().cluster())
         .connect()?

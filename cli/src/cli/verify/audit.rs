@@ -198,12 +198,12 @@ impl VerifyLedgerArguments {
     /// Connects to the configured endpoints. The other cluster members, as reported by those endpoints, are added as
     /// fallbacks.
     async fn client(&self, cluster: ClusterId) -> anyhow::Result<Client> {
-        let members = self.endpoints.client_builder()?.ledger(cluster).connect()?.fetch_cluster().await?.members;
+        let endpoints = self.endpoints.without_unused_defaults(cluster).await;
+        let members = endpoints.client_builder()?.ledger(cluster).connect()?.fetch_cluster().await?.members;
         let is_given =
-            |address: &String| self.endpoints.addresses.iter().any(|given| given.rsplit("://").next() == Some(address));
+            |address: &String| endpoints.addresses.iter().any(|given| given.rsplit("://").next() == Some(address));
         let fallback_addresses = members.into_iter().map(|member| member.address).filter(|address| !is_given(address));
-        Ok(self
-            .endpoints
+        Ok(endpoints
             .client_builder()?
             .ledger(cluster)
             .fallback_endpoints(fallback_addresses.take(FALLBACK_MEMBERS_MAX))

@@ -152,6 +152,10 @@ impl WalletCommand {
     }
 }
 
+fn parse_proposal_terms(text: &str) -> Result<TermsId, String> {
+    text.parse().map_err(|fault| format!("{fault}. `seriatim wallet proposals` lists each reference with its terms id"))
+}
+
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct PartyFormat {
     /// Print the party as an address (`party1…`), whose checksum detects typing errors
@@ -275,6 +279,7 @@ pub(super) enum WalletCommand {
     /// Accept a proposal and settle it
     Accept {
         /// Id of the terms, as `proposals` shows it
+        #[arg(value_parser = parse_proposal_terms)]
         terms: TermsId,
         #[command(flatten)]
         given: ReferenceOption,
@@ -282,16 +287,19 @@ pub(super) enum WalletCommand {
     /// Reject a proposal and return its locked funds to their owners
     Reject {
         /// Id of the terms, as `proposals` shows it
+        #[arg(value_parser = parse_proposal_terms)]
         terms: TermsId,
     },
     /// Withdraw from a proposal and unlock this party's funds
     Withdraw {
         /// Id of the terms
+        #[arg(value_parser = parse_proposal_terms)]
         terms: TermsId,
     },
     /// Unlock this party's funds from an expired proposal
     Expire {
         /// Id of the terms
+        #[arg(value_parser = parse_proposal_terms)]
         terms: TermsId,
     },
     #[command(flatten)]

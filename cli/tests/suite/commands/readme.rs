@@ -145,6 +145,14 @@ fn the_quickstart_commands_work_as_printed() {
             .contains("GOLD@alice has never been issued")
     );
     second.run_line("bob withdraw $(awk '/^terms/ { print $2 }' typo)");
+    for (mistake, expected) in [
+        ("alice accept TRADE-1", "`seriatim wallet proposals` lists"),
+        ("alice submit offer.txt", "must `countersign` first"),
+        ("seriatim status --cluster other", "DoubtfulAnswer: …: the node serves ledger \"dev\""),
+    ] {
+        let error = second.run_line(&format!("! {mistake} 2>&1"));
+        assert_shows(error.split("connection refused").next().unwrap(), expected);
+    }
     // The desk example in the manual uses the same Alice and Bob.
     let ready = "coproc seriatim desk --http-listen 127.0.0.1:0 --ready-json --attached; read -r READY <&${COPROC[0]}";
     second.run_line(ready);

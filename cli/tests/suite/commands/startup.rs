@@ -39,27 +39,35 @@ async fn a_command_waits_for_a_cluster_that_is_still_forming() {
     assert_eq!(output("members").matches(r#""key": ""#).count(), 2, "{}", output("members"));
 }
 
-/// The clusters share a new network namespace, in which the default ports are free.
-#[test]
-#[ignore = "needs root"]
-fn two_development_clusters_start_concurrently() {
-    let script = r#"ip link set lo up
-        exec 3< <("$0" dev --json --example --nodes 1) 4< <("$0" dev --json --example --nodes 1)
-        head -n 1 <&3; head -n 1 <&4"#;
+/// Runs a script in a new network namespace, in which the default ports are free. `$0` is the binary.
+fn run_with_free_ports(script: &str) -> std::process::Output {
     let directory = tempfile::tempdir().unwrap();
     // Run the script in its own PID namespace, so that all its processes are killed when it exits.
     let mut command = Command::new("unshare");
-    command.args([
-        "--net",
-        "--pid",
-        "--kill-child",
-        "--mount-proc",
-        "bash",
-        "-ec",
-        script,
-        env!("CARGO_BIN_EXE_seriatim"),
-    ]);
-    let output = command.current_dir(&directory).env("TMPDIR", directory.path()).output().unwrap();
+    command.args(["--net", "--pid", "--kill-child", "--mount-proc", "bash", "-ec"]);
+    command.arg(format!("ip link set lo up\n{script}")).arg(env!("CARGO_BIN_EXE_seriatim"));
+    command.current_dir(&directory).env("TMPDIR", directory.path()).output().unwrap()
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_audit_does_not_warn_about_a_default_address_that_no_node_uses() {
+    let output = run_with_free_ports(
+        r#"exec 3< <("$0" dev --json --example --provers 0 2>/dev/null)
+        head -n 1 <&3
+        "$0" trust update --trust data/dev-trust.toml
+        "$0" verify ledger --trust data/dev-trust.toml"#,
+    );
+    assert!(output.status.success() && !String::from_utf8_lossy(&output.stderr).contains("7400"), "{output:?}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn two_development_clusters_start_concurrently() {
+    let output = run_with_free_ports(
+        r#"exec 3< <("$0" dev --json --example --nodes 1) 4< <("$0" dev --json --example --nodes 1)
+        head -n 1 <&3; head -n 1 <&4"#,
+    );
     let clusters: Vec<Value> = serde_json::Deserializer::from_slice(&output.stdout).into_iter().flatten().collect();
     assert_eq!(clusters.len(), 2, "{output:?}");
     let has_default_ports = |cluster: &Value| {

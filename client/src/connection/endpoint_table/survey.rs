@@ -142,7 +142,9 @@ pub(crate) fn find_ledger_mismatch<'a>(problems: impl Iterator<Item = &'a Proble
     let has =
         |mismatch: &LedgerMismatch| problems.clone().any(|problem| LedgerMismatch::of(problem) == Some(*mismatch));
     let mismatch = [LedgerMismatch::OtherIncarnation, LedgerMismatch::OtherLedger].into_iter().find(has)?;
-    let details = problems.map(|problem| problem.message.as_str()).collect::<Vec<_>>().join("; ");
+    // Lead with the cause, not with endpoints that are only down.
+    let (mismatched, down): (Vec<_>, Vec<_>) = problems.partition(|problem| LedgerMismatch::of(problem).is_some());
+    let details = mismatched.iter().chain(&down).map(|problem| problem.message.as_str()).collect::<Vec<_>>().join("; ");
     let message = match mismatch == LedgerMismatch::OtherIncarnation {
         true => format!(
             "the ledger was restored from a backup or re-created since this client started ({details}). \
