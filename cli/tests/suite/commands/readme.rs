@@ -122,12 +122,14 @@ fn the_quickstart_commands_work_as_printed() {
     first.type_line(steps[0].0.trim());
     let output_text = first.read_until("try: seriatim verify ledger");
     assert_shows(&output_text.join("\n"), steps[0].1);
-    let address =
-        output_text.iter().find_map(|line| line.strip_prefix("node 1       gRPC ")?.split(' ').next()).unwrap();
+    let addresses = output_text.iter().filter(|line| line.starts_with("node "));
+    let addresses: Vec<_> = addresses.filter_map(|line| line.split_once(" gRPC ")?.1.split(' ').next()).collect();
+    let addresses = addresses.join(",");
     // If another cluster occupies a default port, set the endpoint explicitly, so that the commands reach this test's
     // cluster.
-    let is_default = address == "127.0.0.1:7401" && TcpListener::bind("127.0.0.1:7400").is_ok();
-    let environment = if is_default { vec![] } else { vec![("SERIATIM_ENDPOINTS", address.to_owned())] };
+    let is_default =
+        addresses == "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403" && TcpListener::bind("127.0.0.1:7400").is_ok();
+    let environment = if is_default { vec![] } else { vec![("SERIATIM_ENDPOINTS", addresses)] };
 
     let mut second = Terminal::open(directory.path(), &environment);
     let mut printed = String::new();

@@ -284,7 +284,7 @@ fn the_status_lists_the_remaining_operator_steps() {
     ledger.incarnation = [8; 16];
     let output = status::format_governance_status(&ledger, &members);
     assert!(
-        output.text.contains("funds: 1. To increase this, prepare `seriatim admin require-certificates 2`"),
+        output.text.contains("payment: 1. To increase this, prepare `seriatim admin require-certificates 2`"),
         "{}",
         output.text
     );
