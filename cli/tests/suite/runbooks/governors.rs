@@ -90,7 +90,7 @@ async fn the_runbook_commands_appoint_governors_who_then_sign_every_change() {
     }
     let [_a, b, _c] = runner.start_cluster(&[]).await;
     assert!(
-        run_admin_ok(&runner, "status").await.contains("to forge a payment: 1. To increase this, appoint governors")
+        run_admin_ok(&runner, "status").await.contains("to move others' funds: 1. To increase this, appoint governors")
     );
     assert_admin_fails(&runner, "require-certificates 2", "the ledger would stop: node 1 can obtain only 1 of 2").await;
     let (validator, validator_key) = start_validator(&runner).await;
@@ -161,7 +161,7 @@ async fn appoint_governors(runner: &mut RunbookRunner, validator_key: &str) {
     }
     let status = runner.run_ok("seriatim admin status --endpoint a:7400").await;
     assert!(
-        status.contains("to forge a payment: 2\n") && status.contains("governors: 3 keys, 2 must sign"),
+        status.contains("to move others' funds: 2\n") && status.contains("governors: 3 keys, 2 must sign"),
         "{status}"
     );
     let metrics = String::from_utf8(http_get(&runner.hosts[&'a'].http_address, "/metrics").unwrap()).unwrap();

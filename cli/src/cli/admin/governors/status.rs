@@ -15,7 +15,7 @@ use crate::cli::admin::status::is_repairing;
 use crate::cli::endpoints::{Endpoints, LedgerConnection};
 use crate::cli::text::CommandOutput;
 
-const KEY_COMPROMISE_THRESHOLD_LABEL: &str = "stolen keys needed to forge a payment";
+const KEY_COMPROMISE_THRESHOLD_LABEL: &str = "stolen keys that it takes to move others' funds";
 
 /// Builds the governance section of `seriatim admin status`. The JSON has the fields `stolen_keys_needed`,
 /// `governance`, `fingerprint` and `member_steps`.

@@ -274,7 +274,7 @@ fn the_status_lists_the_remaining_operator_steps() {
     let output = status::format_governance_status(&ledger, &members);
     let steps = ["seriatim admin promote 2", "seriatim admin join 3 HOST:PORT", "seriatim admin remove 7"];
     assert_eq!(output.json["member_steps"], serde_json::json!(steps));
-    assert!(output.text.starts_with("stolen keys needed to forge a payment: 2\n"), "{}", output.text);
+    assert!(output.text.starts_with("stolen keys that it takes to move others' funds: 2\n"), "{}", output.text);
     assert_eq!(
         status::membership_commands(&ledger.settings, &[(1, true), (2, true), (7, true)].into()),
         [steps[2], steps[1]]
@@ -284,7 +284,7 @@ fn the_status_lists_the_remaining_operator_steps() {
     ledger.incarnation = [8; 16];
     let output = status::format_governance_status(&ledger, &members);
     assert!(
-        output.text.contains("payment: 1. To increase this, prepare `seriatim admin require-certificates 2`"),
+        output.text.contains("funds: 1. To increase this, prepare `seriatim admin require-certificates 2`"),
         "{}",
         output.text
     );
