@@ -58,9 +58,19 @@ impl Ledger {
 
     /// Opens a controller from its party file, which `seriatim wallet issuer create` writes.
     ///
-    /// ```no_run
-    /// # client::example!(ledger => {
-    /// let controller = ledger.controller_from_file("compliance.party").await?;
+    /// ```
+    /// # client::example!(ledger, alice => {
+    /// # use client::party_file::{KeySource, PartyFile};
+    /// # let (mint, ..) = client::example::stablecoin(&ledger, &alice).await?;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let (path, key) = (directory.path().join("compliance.party"), directory.path().join("compliance.1.key"));
+    /// # Key::from_seed([5; 32]).save(&key)?;
+    /// # let mut file = PartyFile::new(::ledger::controls::ControlledIssuer::of(&mint.party()).unwrap().controller());
+    /// # file.add_key(&KeySource::File(key), None);
+    /// # file.approve_policy_version(1);
+    /// # file.save(&path)?;
+    /// let controller = ledger.controller_from_file(&path).await?;
+    /// controller.freeze(&[alice.party()]).await?;
     /// # });
     /// ```
     ///

@@ -12,6 +12,7 @@ pub mod checker {
     pub use checker::attestation::{Attestation, AttestationFault, Findings, ProofStatistics, Statement, Versions};
     pub use checker::checkpoint::CopyFault;
     pub use checker::collect::{Collected, TestimonyFault};
+    pub use checker::controls::{Flag, GrantCounts};
     pub use checker::evidence::{Chunk, Entry, Fate, PolicyEvidence, Touched, TouchedPolicy};
     pub use checker::frontier::{Frontier, Standing};
     pub use checker::policies::ReplayedPolicies;
