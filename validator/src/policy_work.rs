@@ -6,10 +6,10 @@ use std::iter::Sum;
 use std::ops::Add;
 
 use borsh::BorshDeserialize;
-use ledger::controls::Force;
+use ledger::controls::{ControlledIssuer, Force};
 use ledger::policy::PublicKey;
 use ledger::transaction::{ReceivedTransaction, SeenHead};
-use ledger::{ClusterId, LogTime};
+use ledger::{ClusterId, LogTime, Party};
 
 use crate::message::BundleFormat;
 
@@ -40,7 +40,7 @@ impl PolicyValidationCost {
     pub fn estimate<B: AsRef<[u8]>>(transactions: &[B]) -> Self {
         let candidates = transactions.iter().map(AsRef::as_ref).filter(|bytes| may_use_policies(bytes));
         let decoded = candidates.filter_map(|bytes| ReceivedTransaction::decode(bytes).ok());
-        decoded.filter(ReceivedTransaction::uses_policies).map(|received| Self::estimate_transaction(&received)).sum()
+        decoded.map(|received| Self::estimate_transaction(&received)).sum()
     }
 
     /// Returns the newest feature that any of the transactions uses.
@@ -71,6 +71,12 @@ impl PolicyValidationCost {
     }
 
     fn estimate_transaction(received: &ReceivedTransaction) -> Self {
+        // A forced transaction of format 1 is invalid, but an older validator would reject it for another reason, and
+        // would then be marked as faulty.
+        let is_forced = Force::of(&received.transaction().body).is_some();
+        if !is_forced && !received.uses_policies() {
+            return Self::NONE;
+        }
         let new_policy = received.policy_change().and_then(|signed| signed.change.action.policy());
         let keys = received
             .signatures_to_verify()
@@ -83,7 +89,6 @@ impl PolicyValidationCost {
                 P256_VALIDATION_COST_BYTES
             }
         };
-        let is_forced = Force::of(&received.transaction().body).is_some();
         Self(keys.map(weight).sum(), if is_forced { BundleFormat::Force } else { BundleFormat::Policies })
     }
 }
@@ -104,7 +109,8 @@ impl Sum for PolicyValidationCost {
 
 /// Returns whether an encoded transaction may use signing policies, without fully decoding it. There are few false
 /// positives and no false negatives. A transaction that uses policies either relays a policy change and has no signers,
-/// or has an empty signature list followed by the tag 2 and the number of signers.
+/// or has an empty signature list followed by the tag 2 and the number of signers. A controller can only sign under a
+/// policy.
 ///
 /// The function searches for that byte sequence instead of reading the length of the signature list, because a crafted
 /// key can imitate the length field.
@@ -114,5 +120,8 @@ fn may_use_policies(mut bytes: &[u8]) -> bool {
     };
     let [first, second, third, fourth] = signers.to_le_bytes();
     let pattern = [0, 0, 0, 0, 2, first, second, third, fourth];
-    signers == 0 || memchr::memchr_iter(2, bytes).any(|tag| bytes[tag.saturating_sub(4)..].starts_with(&pattern))
+    let is_controller = |(_, id): (u32, &[u8; 32])| ControlledIssuer::of_controller(&Party::from_bytes(*id)).is_some();
+    signers == 0
+        || (0..signers).zip(bytes.as_chunks().0).any(is_controller)
+        || memchr::memchr_iter(2, bytes).any(|tag| bytes[tag.saturating_sub(4)..].starts_with(&pattern))
 }

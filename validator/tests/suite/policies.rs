@@ -8,11 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use ledger::bundle::{BundleBuilder, BundleLayout};
 use ledger::certificate::ValidatorSet;
+use ledger::controls::{ControlledIssuer, Powers};
 use ledger::policy::{
     Authorization, P256Key, Policy, PolicyAction, PolicyChange, PolicyId, PublicKey, authorization_message,
 };
 use ledger::transaction::{ReceivedTransaction, SeenHead};
-use ledger::{Body, Hash, Limits, LogTime, Party, Sequence, Signature};
+use ledger::{
+    AssetType, Body, Contract, Hash, Input, Intent, Limits, LogTime, Movements, Origin, Party, Position, Quantity,
+    Sequence, Signature, Transaction, Unlock,
+};
 use seams::Compute;
 use validator::{
     BundleFormat, PolicyValidationCost, PoolFault, PoolOptions, ValidatorPool, ValidatorState, validate_bundle,
@@ -88,6 +92,26 @@ fn the_work_estimate_detects_policy_transactions_exactly_as_the_decoder_does() {
             }
         }
     }
+}
+
+#[test]
+fn a_forced_transaction_needs_a_new_validator_even_if_it_has_plain_signatures() {
+    let issuer = ControlledIssuer::new(&party(1).into(), Powers::default().with_force());
+    let asset = AssetType { issuer: issuer.party(), symbol: "COIN".parse().unwrap() };
+    let contract = Contract::Position(Position { owner: party(2), asset, quantity: Quantity::new(1) });
+    let origin = Origin { transaction: body(0).id(), index: 0 };
+    let merge = Movements {
+        inputs: vec![Input { origin, contract, unlock: Unlock::Owner }],
+        outputs: vec![contract],
+        ..Movements::default()
+    };
+    let format = |signers: Vec<Party>| {
+        let signatures = vec![Signature::from_bytes([0; 64]); signers.len()];
+        let body = Body { signers, intent: Intent::Movements(merge.clone()), ..body(0) };
+        PolicyValidationCost::estimate(&[ReceivedTransaction::encode(Transaction { body, signatures }).1]).format()
+    };
+    assert_eq!(format(vec![issuer.party(), issuer.controller()]), BundleFormat::Force);
+    assert_eq!(format(vec![party(2), issuer.controller()]), BundleFormat::Plain);
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,6 +7,7 @@ use ledger::certificate::ValidatorSet;
 use seams::Address;
 use tokio::time::Instant;
 
+use super::selection::NO_INSTANCES;
 use super::{InstanceState, RTT_MEASUREMENT_INTERVAL, ValidatorExclusions, ValidatorInstance, ValidatorRoster};
 use crate::message::BundleFormat;
 
@@ -67,7 +68,6 @@ impl InstanceState {
 }
 
 fn excluding_older_than(required_format: BundleFormat) -> ValidatorExclusions<'static> {
-    static NO_INSTANCES: BTreeSet<ValidatorInstance> = BTreeSet::new();
     ValidatorExclusions {
         called_instances: &NO_INSTANCES,
         validators: BTreeSet::new(),

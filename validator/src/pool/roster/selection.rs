@@ -55,7 +55,7 @@ pub(super) static ONLY_STANDBYS: ValidatorExclusions<'static> = ValidatorExclusi
     excludes_standbys: true,
     required_format: crate::BundleFormat::Plain,
 };
-static NO_INSTANCES: BTreeSet<ValidatorInstance> = BTreeSet::new();
+pub(super) static NO_INSTANCES: BTreeSet<ValidatorInstance> = BTreeSet::new();
 
 /// A request for a validator instance.
 #[derive(Debug, Clone, Copy)]
