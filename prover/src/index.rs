@@ -35,6 +35,8 @@ pub(crate) struct IndexedTransaction<'a> {
     pub(crate) submission_index: usize,
     /// For a rejection by an issuer's controls, the index of the access that it cites.
     pub(crate) cited_flag_access: Option<usize>,
+    /// The number of grants of each flag that the transaction creates and revokes if it commits.
+    pub(crate) flag_changes: BTreeMap<Flag, (u32, u32)>,
     occurrence_range: Range<usize>,
 }
 
@@ -110,6 +112,7 @@ impl<'a> BatchIndex<'a> {
                         entry,
                         submission_index: unit,
                         cited_flag_access: None,
+                        flag_changes: BTreeMap::new(),
                         occurrence_range: mentions,
                     });
                     index.add_outputs(entry, &find).ok_or_else(|| {
@@ -211,6 +214,7 @@ impl<'a> BatchIndex<'a> {
         let cited = cited.min_by_key(|(_, check)| counts.passes(chunk, check)).map(|(number, _)| number);
         let transaction = self.transactions.last_mut().expect("the transaction has been added");
         transaction.cited_flag_access = cited.map(|number| transaction.occurrence_range.len() + number);
+        transaction.flag_changes.clone_from(&changes);
         let reads =
             checks.iter().map(|it| (it.flag, if it.needs_grant { AccessRole::SetFlag } else { AccessRole::ClearFlag }));
         for (flag, role) in reads.chain(changes.keys().map(|flag| (*flag, AccessRole::ChangedFlag))) {

@@ -117,10 +117,17 @@ pub(crate) fn is_forced(body: &Body, movements: &Movements) -> bool {
 #[must_use]
 pub fn flag_checks(body: &Body) -> Vec<FlagCheck> {
     let (mut pauses, mut holders, mut exemptions) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut assets_in_legs = BTreeSet::new();
+    for_each_party(&body.intent, &mut |asset, _, part, _| {
+        assets_in_legs.extend((part == Part::Terms).then_some(asset))
+    });
     for_each_party(&body.intent, &mut |asset, party, part, index| {
         let Some(bits) = bits_for_asset(&asset) else { return };
         let [issuer, controller] = [bits & !IS_CONTROLLER, bits | IS_CONTROLLER].map(|it| with_bits(&asset.issuer, it));
-        let is_exempt = || body.signers.contains(&controller) || is_exact_refund(&body.intent, &asset);
+        let is_exempt = || {
+            body.signers.contains(&controller)
+                || (!assets_in_legs.contains(&asset) && is_exact_refund(&body.intent, &asset))
+        };
         if *exemptions.entry(asset).or_insert_with(is_exempt) {
             return;
         }
@@ -172,11 +179,9 @@ fn for_each_party(intent: &Intent, visit: &mut dyn FnMut(AssetType, Party, Part,
     }
 }
 
-/// Returns whether every input of `asset` is a refunded allocation with an equal output, and nothing else moves it.
+/// Returns whether every input of `asset` is a refunded allocation with an equal output, and no other output has it.
 fn is_exact_refund(intent: &Intent, asset: &AssetType) -> bool {
     let Intent::Movements(movements) = intent else { return false };
-    let mut is_in_leg = false;
-    for_each_party(intent, &mut |moved, _, part, _| is_in_leg |= part == Part::Terms && moved == *asset);
     let funds = |contract: &Contract| contract.value().filter(|it| it.0 == *asset).map(|it| (contract.holder(), it.1));
     let mut unmatched = BTreeMap::<(Party, Quantity), [usize; 2]>::new();
     for input in &movements.inputs {
@@ -191,7 +196,7 @@ fn is_exact_refund(intent: &Intent, asset: &AssetType) -> bool {
         let [_, payments] = unmatched.entry(key).or_default();
         *payments = payments.saturating_add(1);
     }
-    !is_in_leg && unmatched.values().all(|[refunds, payments]| refunds == payments)
+    unmatched.values().all(|[refunds, payments]| refunds == payments)
 }
 
 /// Returns how many grants of each flag a transaction creates and revokes if it commits.

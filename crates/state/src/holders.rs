@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use ledger::controls::{HolderIndex, HoldersPage, Restriction};
-use ledger::{AssetType, OutputId, Party};
+use ledger::{AssetType, OutputId, Party, bundle};
 use storage::{KvStore, Table};
 
 use super::history::{HoldingsCursor, HoldingsPage};
@@ -12,6 +12,8 @@ use super::{LedgerState, StateFault, codec, proposals};
 
 /// The maximum number of transactions by which a list of holders can lag behind the ledger. Each page undoes them.
 pub const HOLDERS_LAG_TRANSACTIONS_MAX: u64 = 200_000;
+/// The maximum total size of those transactions, which limits the work of a page if they are large.
+const HOLDERS_LAG_BYTES_MAX: usize = 256 << 20;
 
 /// Reads all unspent outputs, unless the ledger has no controlled issuer.
 pub(super) fn load_index(kv: &dyn KvStore, issuers: &BTreeSet<Party>) -> Result<HolderIndex, StateFault> {
@@ -53,9 +55,14 @@ impl LedgerState {
             return Ok(None);
         };
         let (next, mut index) = (page.next, HolderIndex::from_rows(*asset, page.rows));
+        let mut bytes = 0;
         for number in head.batch + 1..=newest.batch {
-            let update =
-                self.batch(number)?.ok_or(StateFault::UnreadableRow("batches (missing)"))?.update(self.limits())?;
+            let record = self.batch(number)?.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
+            bytes += bundle::unpacked_bytes(&record.bundle);
+            if bytes > HOLDERS_LAG_BYTES_MAX {
+                return Ok(None);
+            }
+            let update = record.update(self.limits())?;
             update.created.iter().for_each(|output| index.apply(&output.contract, false));
             update.consumed.iter().for_each(|(output, _)| index.apply(&output.contract, true));
         }

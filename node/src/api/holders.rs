@@ -24,8 +24,8 @@ impl Api {
         let page = self.read_visible_ledger(reader, move |state| state.holders(&asset, batch, after, limit)).await?;
         page.as_ref().map(Into::into).ok_or_else(|| {
             let message = format!(
-                "the list's batch is pruned, or more than {HOLDERS_LAG_TRANSACTIONS_MAX} transactions old: list the \
-                 holders again"
+                "the ledger has not reached the list's batch, or is too far beyond it (at most \
+                 {HOLDERS_LAG_TRANSACTIONS_MAX} transactions): list the holders again"
             );
             Problem::new(ProblemKind::PositionUnavailable, message)
         })

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use checker::Fate;
-use checker::controls::{Flag, flag_changes};
+use checker::controls::Flag;
 use ledger::{Sequence, TransactionId};
 
 use super::{ClaimedResult, ObligationSubject, ObligationVisitor, ProofObligation};
@@ -86,11 +86,10 @@ fn flag_obligation(index: &BatchIndex<'_>, claims: &[ClaimedResult], object: usi
         let OccurrenceKind::Access { transaction, index: position, role } = mention else { continue };
         let (indexed, claimed) = (&index.transactions[transaction], &claims[transaction]);
         let (previous, listed_count) = (previous.replace(indexed), indexed.chunk.grant_counts[flag]);
-        let change = || flag_changes(&indexed.entry.received.transaction().body.intent)[flag];
         first.get_or_insert((transaction, listed_count));
         accesses.push(FlagAccess {
             role,
-            creations_and_revocations: if role.writes() { change() } else { (0, 0) },
+            creations_and_revocations: if role.writes() { indexed.flag_changes[flag] } else { (0, 0) },
             claimed_result: claimed.claim,
             is_committed: indexed.entry.outcome.is_committed(),
             continues_atomic_group: previous.is_some_and(|it| it.submission_index == indexed.submission_index)

@@ -18,7 +18,7 @@ pub struct FlagPattern {
 /// A transaction's access to a flag. The fields without a description are as in a
 /// [history](super::history::AccessPattern).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
-#[expect(missing_docs, reason = "see above")]
+#[expect(missing_docs, reason = "`AccessPattern` describes the shared fields")]
 pub struct FlagAccess {
     pub role: AccessRole,
     /// The grants that the transaction creates and revokes if it passes.
