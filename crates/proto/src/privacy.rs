@@ -56,7 +56,8 @@ pub fn blocked_party_problem(party: &Party) -> Problem {
     let message = match ledger::controls::ControlledIssuer::of(party) {
         Some(_) => format!(
             "the issuer {address} and its assets are blocked, because a restore may have undone a freeze. Its \
-             controller must check its lists, and an operator must then run `seriatim admin resume --unblock {address}`"
+             controller must check its lists. An operator must then reapply any lost change of its keys with `seriatim \
+             admin reapply`, and run `seriatim admin resume --unblock {address}`"
         ),
         None => format!(
             "{address} is blocked, because a restore undid a change of its keys. Ask an operator to run `seriatim \

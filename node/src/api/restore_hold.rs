@@ -273,10 +273,13 @@ fn refuse_blocked_parties<'a>(hold: &RestoreHold, parties: impl IntoIterator<Ite
 }
 
 fn blocked_parties_warning(hold: &RestoreHold) -> Option<String> {
-    let blocked = hold.awaited_changes_by_blocked_party.keys();
-    let (issuers, parties): (Vec<&Party>, Vec<_>) = blocked.partition(|party| ControlledIssuer::of(party).is_some());
-    let subject = if parties.len() == 1 { "1 party is".to_owned() } else { format!("{} parties are", parties.len()) };
-    let party_warning = (!parties.is_empty()).then(|| format!(
+    let (blocked, is_issuer) =
+        (&hold.awaited_changes_by_blocked_party, |it: &Party| ControlledIssuer::of(it).is_some());
+    let issuers: Vec<&Party> = blocked.keys().filter(|party| is_issuer(party)).collect();
+    // Every blocked issuer awaits one impossible change. Any further change is a lost change of its keys.
+    let party_count = blocked.iter().filter(|(party, changes)| changes.len() > usize::from(is_issuer(party))).count();
+    let subject = if party_count == 1 { "1 party is".to_owned() } else { format!("{party_count} parties are") };
+    let party_warning = (party_count > 0).then(|| format!(
         "{subject} blocked until the policy changes that the restore undid have committed again: run `seriatim admin reapply`, \
          and repeat it after any recovery delay. If it has refused a party's changes, that party also needs `seriatim admin \
          resume --unblock PARTY` once its keys are correct"
@@ -299,4 +302,31 @@ fn policy_change_sort_key(change: &PolicyChange) -> (Option<u64>, u64, bool) {
         return (version, u64::MAX, true);
     };
     (version, attempt, matches!(change.action, PolicyAction::Veto { .. }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use ledger::controls::Powers;
+    use ledger::{Hash, Sequence};
+
+    use super::*;
+
+    #[test]
+    fn the_warning_asks_to_reapply_an_issuers_keys_only_if_the_restore_undid_a_change() {
+        let issuer = ControlledIssuer::new(&Party::from_bytes([1; 32]).into(), Powers::default()).party();
+        for awaited_count in [1, 2] {
+            let changes = (0..awaited_count).map(|byte| Hash::from_bytes([byte; 32])).collect();
+            let hold = RestoreHold {
+                blocks_all_parties: false,
+                last_restored_batch: 1,
+                restored_log_size: Sequence::default(),
+                awaited_changes_by_blocked_party: BTreeMap::from([(issuer, changes)]),
+            };
+            let warning = blocked_parties_warning(&hold).expect("the issuer is blocked");
+            assert!(warning.contains("may have undone a freeze"), "{warning}");
+            assert_eq!(warning.contains("admin reapply"), awaited_count == 2, "{warning}");
+        }
+    }
 }
