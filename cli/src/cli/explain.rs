@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Args;
+use client::strategy::Unsettled;
 use client::{AccountFault, Shortage};
 use desk_engine::EngineError;
 use ledger::Rejection;
@@ -94,6 +95,7 @@ pub(crate) fn catalogue_entry_for(fault: &anyhow::Error) -> Option<CatalogueEntr
         let problem = problem.or_else(|| cause.downcast_ref::<AccountFault>().map(AccountFault::code));
         let problem = problem.or_else(|| cause.downcast_ref::<Shortage>().map(Shortage::code));
         let problem = problem.or_else(|| cause.downcast_ref::<client::SwapFault>().map(client::SwapFault::code));
+        let problem = problem.or_else(|| cause.downcast_ref::<Unsettled>().map(Unsettled::code));
         problem.or_else(|| cause.downcast_ref::<EngineError>().map(EngineError::code))
     });
     code.and_then(find_catalogue_entry)

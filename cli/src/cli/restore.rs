@@ -31,7 +31,7 @@ More nodes join as usual: `seriatim node --id 5 --members 4=d:7400 …`, then `s
 e:7400`. Never reuse a node id. `seriatim backup verify` lists the ids that have been used. See
 docs/runbooks/backup-and-restore.md for the full procedure.")]
 pub(crate) struct RestoreArguments {
-    /// A backup directory, or a repository written by `seriatim backups`
+    /// A backup directory, or a repository written by `seriatim backup run`
     #[arg(value_name = "BACKUP")]
     directory: PathBuf,
     #[command(flatten)]

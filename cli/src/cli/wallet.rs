@@ -25,6 +25,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use client::strategy::Unsettled;
 use client::{AccountFault, AddressBook, BuildFault, Client, Consistency, Key};
 use ledger::Party;
 use proto::Problem;
@@ -67,7 +68,9 @@ pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> 
             detail["message"] = explain::format_with_causes(fault).into();
             detail
         });
-        let outcome = if fault.is::<UnknownChangeOutcome>() { "unknown" } else { "failed" };
+        let is_unknown =
+            fault.is::<UnknownChangeOutcome>() || matches!(fault.downcast_ref(), Some(Unsettled::Unknown { .. }));
+        let outcome = if is_unknown { "unknown" } else { "failed" };
         println!("{}", json!({ "outcome": outcome, "detail": detail }));
     }
     result.map_err(with_wallet_remedy)

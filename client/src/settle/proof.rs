@@ -107,8 +107,7 @@ impl Account {
                 ErrorKind::Invalid,
                 ProblemKind::NotFound,
                 "no settlement of this party has the reference: check the reference and its owner. A receiver must \
-                 name \
-                 the payer, and a forced transfer's holder the issuer",
+                 name the payer. For a forced transfer, name the issuer",
             )
         };
         if payer != self.party() && self.lookup_from(reference, payer).await?.is_none() {

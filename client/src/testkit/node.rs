@@ -477,7 +477,6 @@ impl LedgerApi for LocalNode {
         })
     }
 
-    // Both reads of holders return a single page, so the first page's batch is never needed again.
     fn list_holders(
         &self,
         request: wire::ListHoldersRequest,
@@ -486,13 +485,7 @@ impl LedgerApi for LocalNode {
             check_credentials(inner, &request.passes)?;
             let (asset, state) = (convert::asset(request.asset.as_ref())?, inner.state());
             convert::issuer_of_listed_asset(&asset)?;
-            if request.batch.is_some_and(|batch| batch != state.head().batch) {
-                return Err(Problem::new(
-                    ProblemKind::PositionUnavailable,
-                    "the ledger has changed: list the holders again",
-                ));
-            }
-            Ok((&state.holders.page(&asset, None, usize::MAX, state.head())).into())
+            Ok((&state.all_holders(&asset, request.batch)?).into())
         })
     }
 

@@ -13,7 +13,7 @@ use ledger::bundle::BundleBuilder;
 use ledger::certificate::{Attested, ValidatorSet, VerdictBitmap};
 use ledger::check::{LedgerIdentity, check_submissions};
 use ledger::commitments::Commitments;
-use ledger::controls::{Flag, HolderIndex};
+use ledger::controls::{Flag, HolderIndex, HoldersPage};
 use ledger::effects::Refund;
 use ledger::entry::CertifiedBundle;
 use ledger::history::KeptHistory;
@@ -280,6 +280,20 @@ impl LocalLedgerState {
         let explicit_events =
             events.into_iter().map(|it| it.event).filter(|it| it.terms.is_some() || !it.references.is_empty());
         Some(BatchEvents { head, events: explicit_events.collect() })
+    }
+
+    /// Returns the holders of a controlled asset or a list on a single page, as of `batch` or else of the newest batch.
+    pub(super) fn all_holders(&self, asset: &AssetType, batch: Option<u64>) -> Result<HoldersPage, Problem> {
+        let newest = self.holders.page(asset, None, usize::MAX, self.head());
+        let Some(batch) = batch.filter(|batch| *batch != newest.head.batch) else { return Ok(newest) };
+        let unavailable = || Problem::position_unavailable(self.first_retained_batch);
+        let head = self.updates_by_batch.get(&batch).ok_or_else(unavailable)?.update.head;
+        let mut index = HolderIndex::from_rows(*asset, newest.rows);
+        for StoredUpdate { update, .. } in self.updates_by_batch.range(batch..).skip(1).map(|(_, stored)| stored) {
+            update.created.iter().for_each(|output| index.apply(&output.contract, false));
+            update.consumed.iter().for_each(|consumed| index.apply(&consumed.output.contract, true));
+        }
+        Ok(index.page(asset, None, usize::MAX, head))
     }
 
     pub(super) fn batch_changes(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchChanges> {

@@ -24,7 +24,7 @@ const CHANGES_PER_TRANSACTION_MAX: usize = 256;
 /// The number of grants that one transaction revokes. A freeze that was repeated has several.
 const REVOCATIONS_PER_TRANSACTION_MAX: usize = 768;
 
-/// A control, and whether it shall be in force.
+/// A control, and whether it should be in force.
 pub type ControlChange = (Control, bool);
 
 /// Returns a new issuer, and the signed changes that give it and its controller one key each. The issuer's id is
@@ -90,12 +90,18 @@ pub async fn apply_controls(
         let count = part.len();
         apply_part(client, issuer, signer, part).await.map(|()| on_progress(count))
     };
-    let parts: Vec<_> = changes.chunks(size).map(<[_]>::to_vec).collect();
-    stream::iter(parts).map(apply).buffered(CHANGES_PER_TRANSACTION_MAX / size).try_collect().await
+    let restricts = |(control, is_set): &ControlChange| *is_set != matches!(control, Control::Allowed(_));
+    // Concurrent transactions can commit in any order, so a restriction never runs beside a relaxation.
+    let phases: Vec<_> = changes.chunk_by(|first, second| size > 1 || restricts(first) == restricts(second)).collect();
+    for phase in phases {
+        let parts: Vec<_> = phase.chunks(size).map(<[_]>::to_vec).collect();
+        stream::iter(parts).map(apply).buffered(CHANGES_PER_TRANSACTION_MAX / size).try_collect::<()>().await?;
+    }
+    Ok(())
 }
 
-/// Returns unsigned transactions for the first changes, as many as fit in an atomic group, and the number of those
-/// changes. Changes that are already in force need no transaction.
+/// Returns unsigned transactions for the first changes, as many as fit in an atomic group, and the number of
+/// changes that they complete. Changes that are already in force need no transaction.
 ///
 /// # Errors
 /// If no node responds.
@@ -108,8 +114,12 @@ pub async fn prepare_controls(
     let limits = client.cluster().await.map_err(Unsettled::Refused)?.limits;
     let (mut members, mut count) = (Vec::new(), 0);
     for part in changes.chunks(changes_per_transaction(client).await?).take(limits.group_members_max) {
-        members.extend(build(client, issuer, part).await?.0);
-        count += part.len();
+        let (transaction, unfinished) = build(client, issuer, part).await?;
+        members.extend(transaction);
+        count += part.len() - unfinished.len();
+        if !unfinished.is_empty() {
+            break;
+        }
     }
     Ok((
         if members.len() > 1 { crate::transaction::prepared::group(members, &limits)? } else { members },

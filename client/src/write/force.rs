@@ -74,7 +74,7 @@ impl ForcedTransfer {
     /// Makes the transfer under the issuer's reference. `signers` must sign for the issuer and the controller.
     ///
     /// # Errors
-    /// If the holder has too little, a signer fails, or no node responds to a read.
+    /// If the holder has too little, a signer fails, or no node responds to a read or a merge.
     #[compiled_once]
     pub async fn execute(
         &self,
@@ -93,6 +93,12 @@ impl ForcedTransfer {
                 Ok::<_, AccountFault>((sign_and_submit(client, signers, members).await?, is_final))
             };
             let (outcome, is_final) = rebuild_if_outdated(client, send).await?;
+            // A merge's token must not be taken for the transfer's, because the merge may commit.
+            if let (Outcome::Unknown { problem, .. }, false) = (&outcome, is_final) {
+                let message =
+                    format!("the transfer was not submitted, because merging the funds failed: {}", problem.message);
+                return Err(Problem::new(ProblemKind::Unreachable, message).into());
+            }
             let has_lost_race = outcome.rejection().and_then(spent_input).is_some() && lost_races < REBUILDS_MAX;
             if !has_lost_race && (is_final || !outcome.is_committed()) {
                 return Ok(outcome);

@@ -7,11 +7,14 @@ use std::time::Duration;
 use client::settle::{
     Account, Amount, Asset, Controller, Error, ErrorKind, Kind, Ledger, Legs, Powers, Restriction, Trade, verify_proof,
 };
-use client::testkit::LocalLedger;
+use client::testkit::{LocalLedger, Mishap};
 use client::verdict::FixedKeys;
-use client::{Key, KeySigner};
+use client::write::prepare_controls;
+use client::{Key, KeySigner, LedgerApi};
 use futures::future::join_all;
+use ledger::controls::{Control, ControlledIssuer};
 use ledger::{Command, Party, Quantity};
+use proto::{convert, wire};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -210,6 +213,46 @@ async fn a_forced_transfer_merges_more_positions_than_one_transaction_can_spend(
         (&venue.totals().await[&holder], ledger.client().all_holdings(&holder).await.unwrap().len()),
         (&venue.coins(1), 1)
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_merge_without_a_response_is_not_reported_as_the_forced_transfer() {
+    let venue @ Venue { local, mint, controller, .. } = &Venue::new(Powers::default().with_force()).await;
+    let holder = key(9).party();
+    join_all((0..600).map(|it| async move { mint.issue(&it.to_string(), holder, venue.coins(1)).await.unwrap() }))
+        .await;
+    local.node().plan(vec![Mishap::LoseAnswer; 10_000]);
+    let error = mint.force("order", controller, holder, mint.party(), venue.coins(600)).await.unwrap_err();
+    assert!(error.to_string().contains("the transfer was not submitted"), "{error}");
+    local.node().forget_plans();
+    mint.force("order", controller, holder, mint.party(), venue.coins(600)).await.unwrap();
+    assert_eq!(venue.totals().await[&mint.party()], venue.coins(600));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prepared_unfreeze_does_not_count_the_parties_that_stay_frozen() {
+    let Venue { ledger, mint, controller, .. } = &Venue::new(Powers::default()).await;
+    let parties: Vec<Party> = (100..200).map(|seed| key(seed).party()).collect();
+    for _ in 0..8 {
+        controller.freeze(&parties).await.unwrap();
+    }
+    let changes: Vec<_> = parties.iter().map(|party| (Control::Frozen(*party), false)).collect();
+    let issuer = ControlledIssuer::of(&mint.party()).unwrap();
+    let (members, count) = prepare_controls(ledger.client(), issuer, &changes).await.unwrap();
+    assert_eq!((members.len(), count), (1, 96), "a transaction revokes 768 of the 800 grants");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_local_ledger_lists_holders_as_of_an_earlier_batch() {
+    let venue @ Venue { local, ledger, alice, coin, .. } = &Venue::new(Powers::default()).await;
+    let (node, asset) = (local.node(), Some(convert::asset_to_wire(&coin.id())));
+    let list =
+        |batch| node.list_holders(wire::ListHoldersRequest { asset: asset.clone(), batch, ..Default::default() });
+    let before = list(None).await.unwrap();
+    let batch = ledger.client().holders(&coin.id()).await.unwrap().1.batch;
+    alice.pay("all", key(9).party(), venue.coins(100)).await.unwrap();
+    assert_eq!(list(Some(batch)).await.unwrap(), before);
+    assert_ne!(list(None).await.unwrap(), before);
 }
 
 #[tokio::test(start_paused = true)]

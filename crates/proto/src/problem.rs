@@ -393,7 +393,7 @@ pub fn find_catalogue_entry(code: u16) -> Option<CatalogueEntry> {
 }
 
 /// Returns the entry that explains a rejection to a user. It differs from the catalogue's if an issuer's controls
-/// caused the rejection. Receipts always have the catalogue's.
+/// caused the rejection.
 #[doc(hidden)]
 #[must_use]
 pub fn explain_rejection(rejection: &Rejection) -> Option<CatalogueEntry> {

@@ -144,6 +144,13 @@ impl ControlledIssuer {
         Self::of(&asset.issuer).filter(|_| !MARKER_SYMBOLS.contains(&asset.symbol.as_str()))
     }
 
+    /// Returns the issuer whose controls apply to `asset`, or whose controller has issued it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_asset_or_list(asset: &AssetType) -> Option<Self> {
+        Self::of_asset(asset).or_else(|| Self::of_controller(&asset.issuer))
+    }
+
     /// The issuer's id.
     #[must_use]
     pub const fn party(self) -> Party {

@@ -28,7 +28,7 @@ pub enum Restriction {
 }
 
 impl Restriction {
-    /// All restrictions, in order of precedence.
+    /// All restrictions. A holder's status shows the first one that applies.
     #[doc(hidden)]
     pub const ALL: [Self; 3] = [Self::Frozen, Self::NotAllowed, Self::Paused];
 
@@ -201,9 +201,7 @@ pub fn issuers_of_moved_assets(intent: &Intent) -> impl Iterator<Item = Party> +
 fn controlled_movements(intent: &Intent) -> Vec<Movement> {
     let mut found = Vec::new();
     let mut add = |asset: AssetType, party, part, index| {
-        if let Some(issuer) =
-            ControlledIssuer::of_asset(&asset).or_else(|| ControlledIssuer::of_controller(&asset.issuer))
-        {
+        if let Some(issuer) = ControlledIssuer::of_asset_or_list(&asset) {
             found.push(Movement { issuer, asset, party, part, index: index_to_u16(index) });
         }
     };
@@ -215,8 +213,7 @@ fn controlled_movements(intent: &Intent) -> Vec<Movement> {
                 contract.value().into_iter().for_each(|(asset, _)| add(asset, contract.holder(), part, index));
             }
             for (index, entry) in terms.iter().enumerate().filter(|(_, entry)| entry.action != TermsAction::Reject) {
-                // A proposal's other assets wait for the settlement, or anyone could use it to test a party for a
-                // freeze.
+                // Unfunded legs are checked only at settlement. Otherwise, anyone could probe whether a party is frozen.
                 let is_funded = |leg: &&Leg| outputs.iter().any(|it| it.value().is_some_and(|it| it.0 == leg.asset));
                 let legs =
                     entry.terms.legs.iter().filter(|leg| ControlledIssuer::of_either_role(&leg.asset.issuer).is_some());

@@ -182,7 +182,7 @@ impl Api {
         let keep_ms = keep.map(saturating::millis);
         if keep_ms.is_some_and(|keep| keep < KEEP_HISTORY_MS_MIN) {
             let shortest = humantime::format_duration(Duration::from_millis(KEEP_HISTORY_MS_MIN));
-            return Err(Problem::bad_request("keep_ms", format!("is below {shortest}: choose a longer one")));
+            return Err(Problem::bad_request("keep_ms", format!("is below {shortest}: choose a longer period")));
         }
         self.ensure_setting_committed(ConfigurationChange::KeepHistory(keep_ms)).await?;
         let retention_text = keep.map_or("ever".to_owned(), |keep| humantime::format_duration(keep).to_string());

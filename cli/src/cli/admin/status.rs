@@ -290,7 +290,11 @@ fn status_text(
 fn availability_text(statuses: &[(wire::Member, Result<wire::NodeStatus, Problem>)]) -> String {
     let voters: Vec<_> = statuses.iter().filter(|(member, _)| member.voter).map(|(_, status)| status).collect();
     let (responses, total) = (voters.iter().copied().flatten(), format_count(voters.len(), "voting node"));
-    match responses.clone().filter(|status| status.health == Health::Ready.to_string()).count() {
+    let can_serve = |status: &&wire::NodeStatus| {
+        let mut conditions = status.health_details.iter().flat_map(|details| &details.conditions);
+        status.health == Health::Ready.to_string() && conditions.all(|it| it.name != "cannot_settle")
+    };
+    match responses.clone().filter(can_serve).count() {
         count if count <= voters.len() / 2 => {
             format!("The cluster may be UNAVAILABLE: {} of {total} up, and no majority can serve.", responses.count())
         }

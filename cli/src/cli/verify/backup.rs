@@ -32,7 +32,7 @@ Examples:
 Exit codes: 0 the backup is complete and consistent, 1 it is not. With --json, the `fault` field
 gives the reason.")]
 pub(crate) struct VerifyBackupArguments {
-    /// A backup directory, or a repository written by `seriatim backups`
+    /// A backup directory, or a repository written by `seriatim backup run`
     #[arg(value_name = "BACKUP")]
     directory: PathBuf,
     #[command(flatten)]

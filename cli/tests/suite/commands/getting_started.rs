@@ -403,7 +403,7 @@ async fn admin_commands_explain_a_short_period_and_an_unknown_log_target() {
     let cluster = TestCluster::start(1).await;
     let endpoint = cluster.address(1).to_string();
     let refused = stderr_text(&run(&["admin", "keep-history", "9s", "--endpoint", &endpoint]).await);
-    assert_eq!(refused, "seriatim: the period is below 10s: choose a longer one\n");
+    assert_eq!(refused, "seriatim: the period is below 10s: choose a longer period\n");
     let dev = start_dev(&["--nodes=1", "--validators=0", "--provers=0"]).await;
     let endpoint = dev.announcement["endpoints"][0].as_str().unwrap();
     let changed = run(&["admin", "log-level", "nodes=debug", "--endpoint", endpoint]).await;

@@ -99,11 +99,13 @@ async fn sync_reads_lists_as_people_save_them_and_changes_nothing_if_a_row_is_un
         "Name;Party;Status\r\n\"Smith; A.\";alice;Frozen\r\n\r\nJones; bob ;ALLOWED\r\nKim;carol;allowed\r\n;;\r\n";
     let utf16: Vec<u8> =
         format!("\u{feff}{}", text.replace(';', "\t")).encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let files: [&[u8]; 4] = [
+    let files: [&[u8]; 6] = [
         text.as_bytes(),
         &utf16,
         b"\xef\xbb\xbfSanctions, June\nparty,status\nalice,allowed\nalice,frozen\nbob,allowed\ncarol,allowed",
         b"alice,frozen\nbob,allowed\ncarol,allowed\n",
+        b"# Reviewed in June\nalice,frozen\nbob,allowed\n# bob,frozen\ncarol,allowed\n",
+        b"#,party,status\n#1042,alice,frozen\n#case 7,bob,allowed\n#,carol,allowed\n",
     ];
     for file in files {
         fs::write(shell.directory.path().join("list"), file).unwrap();
@@ -113,6 +115,7 @@ async fn sync_reads_lists_as_people_save_them_and_changes_nothing_if_a_row_is_un
     shell.assert_script(
         r"printf 'party,status\nalice,frozen\nbobb,allowed\n' > bad && w compliance issuer sync bad --yes !> line 3
         printf 'party,status\nalice,maybe\n' > bad && w compliance issuer sync bad --yes !> must be `frozen` or `allowed`
+        printf 'party,status\n#N/A,frozen\n' > bad && w compliance issuer sync bad --yes !> line 2
         echo alice > bad && w compliance issuer sync bad --yes !> no `status` column
         w open issuer create --controller watch.party && echo bob > plain && w watch issuer sync plain => froze bob
         printf 'party,frozen\nalice,1\nbob,0\n' > bad && w watch issuer sync bad !> no `status` column

@@ -23,8 +23,7 @@ pub struct HolderStatus {
 /// If the asset is neither, so that nodes do not index its holders.
 pub fn issuer_of_listed_asset(asset: &AssetType) -> Result<ControlledIssuer, Problem> {
     let reason = "has no issuer controls, so its holders are not listed: derive them from `seriatim changes`";
-    let issuer = ControlledIssuer::of_asset(asset).or_else(|| ControlledIssuer::of_controller(&asset.issuer));
-    issuer.ok_or_else(|| Problem::bad_request("asset", reason))
+    ControlledIssuer::of_asset_or_list(asset).ok_or_else(|| Problem::bad_request("asset", reason))
 }
 
 impl From<&HoldersPage> for wire::ListHoldersResponse {

@@ -1,5 +1,5 @@
 //! An in-memory index of the parties that have a signing policy, and a cache of recently read policy states. Both are
-//! bounded in size, and neither affects outcomes.
+//! bounded in size, except for the set of controlled issuers, which is complete.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -97,7 +97,8 @@ impl WalletSession {
                 false => eprintln!("{} is already {}", subject_text(&self.address_book, control), verbs(change)[2]),
             }
         }
-        self.change_controls(issuer, &needed, false).await
+        // A repeated command skips the removals that have committed, but it would add the same grants again.
+        self.change_controls(issuer, &needed, needed.iter().all(|(_, is_set)| !is_set)).await
     }
 
     /// Refuses a symbol that is neither used nor paused, because a typing error would leave the real asset running.
@@ -163,7 +164,7 @@ impl WalletSession {
             let (members, count) = prepare_controls(&self.client, issuer, changes).await?;
             match count < changes.len() {
                 true if may_split => eprintln!(
-                    "the request has {count} of the {} changes: submit it, and repeat this command",
+                    "the request completes {count} of the {} changes: submit it, and repeat this command",
                     changes.len()
                 ),
                 true => bail!("a request can have at most {count} changes: name fewer parties"),

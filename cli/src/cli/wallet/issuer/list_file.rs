@@ -50,9 +50,7 @@ pub(super) fn read(
         "it exceeds 128 MiB: remove the columns that are not needed"
     );
     let mut rows = desk_engine::read_plain_table(bytes)?;
-    let is_comment =
-        |cell: &String| (cell.starts_with('#') || cell.to_lowercase().starts_with("sep=")) && book.party(cell).is_err();
-    rows.retain(|(_, cells)| !cells.first().is_some_and(|first| is_comment(first) && first != "#"));
+    rows.retain(|(_, cells)| !is_comment(cells, book));
     ensure!(!rows.is_empty(), "it is empty: to clear the lists, keep the header row");
     // Titles may precede the header, but parties may not.
     let before_parties = rows.iter().take_while(|(_, cells)| cells.iter().all(|cell| book.party(cell).is_err()));
@@ -104,6 +102,18 @@ pub(super) fn read(
         );
     }
     Ok(statuses)
+}
+
+/// Returns whether a row is a remark, Excel's `sep=` line, or a party that was commented out. Data can also start with
+/// `#`, such as a case number or a spreadsheet's `#N/A`.
+fn is_comment(cells: &[String], book: &AddressBook) -> bool {
+    let Some((first, others)) = cells.split_first().filter(|(first, _)| book.party(first).is_err()) else {
+        return false;
+    };
+    let Some(text) = first.strip_prefix('#') else { return first.to_lowercase().starts_with("sep=") };
+    let is_remark = text.contains(|it: char| it.is_lowercase() || it.is_whitespace())
+        && others.iter().all(|cell| book.party(cell).is_err() && parse_status(cell).is_none());
+    is_remark || book.party(text.trim()).is_ok()
 }
 
 fn find_column(header: &[String], headings: &[&str]) -> Option<usize> {

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::super::history::format_log_time;
 use crate::cli::naming::NameFormatter;
-use crate::cli::text::format_columns;
+use crate::cli::text::{format_columns, format_count};
 
 #[derive(Debug, clap::Subcommand)]
 pub(in crate::cli::wallet) enum ListQuery {
@@ -103,7 +103,7 @@ async fn print_holders(client: &Client, book: &AddressBook, asset: AssetType, fo
         |balance: &AssetBalance| [balance.total(), balance.locked].map(|units| names.format_quantity(&asset, &units));
     let (time, mut rows) = (format_log_time(head.log_time), Vec::from_iter(rows));
     rows.sort_by_key(|(_, (balance, _))| std::cmp::Reverse(balance.total()));
-    let holders = if rows.len() == 1 { "1 holder".to_owned() } else { format!("{} holders", rows.len()) };
+    let holders = format_count(rows.len(), "holder");
     let summary = format!(
         "{holders} of {} {} after batch {}, at {time}",
         amounts(&supply)[0],
