@@ -306,10 +306,8 @@ fn policy_change_sort_key(change: &PolicyChange) -> (Option<u64>, u64, bool) {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
+    use ledger::Hash;
     use ledger::controls::Powers;
-    use ledger::{Hash, Sequence};
 
     use super::*;
 
@@ -318,12 +316,8 @@ mod tests {
         let issuer = ControlledIssuer::new(&Party::from_bytes([1; 32]).into(), Powers::default()).party();
         for awaited_count in [1, 2] {
             let changes = (0..awaited_count).map(|byte| Hash::from_bytes([byte; 32])).collect();
-            let hold = RestoreHold {
-                blocks_all_parties: false,
-                last_restored_batch: 1,
-                restored_log_size: Sequence::default(),
-                awaited_changes_by_blocked_party: BTreeMap::from([(issuer, changes)]),
-            };
+            let mut hold = RestoreHold::default();
+            hold.awaited_changes_by_blocked_party.insert(issuer, changes);
             let warning = blocked_parties_warning(&hold).expect("the issuer is blocked");
             assert!(warning.contains("may have undone a freeze"), "{warning}");
             assert_eq!(warning.contains("admin reapply"), awaited_count == 2, "{warning}");
