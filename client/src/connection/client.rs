@@ -532,6 +532,7 @@ impl Client {
 
     /// Switches to the next endpoint, unless another call has done so already.
     pub(crate) fn fail_over_from(&self, endpoint_cursor: usize) {
+        self.inner.endpoint_table.record_failover_from(self.endpoint_table_index(endpoint_cursor));
         self.switch_endpoint(endpoint_cursor, endpoint_cursor.wrapping_add(1));
     }
 

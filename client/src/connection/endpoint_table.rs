@@ -69,6 +69,8 @@ struct EndpointState {
     round_trip: ShortestRoundTrip,
     /// When the node was found unresponsive, and which endpoint responded instead. Cleared when the node responds.
     unresponsive_since: Option<(Instant, usize)>,
+    /// When the client last failed over from this endpoint.
+    failed_over_at: Option<Instant>,
     /// Whether a warning has been logged that this endpoint serves another ledger.
     is_mismatch_logged: bool,
 }

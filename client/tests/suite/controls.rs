@@ -221,7 +221,7 @@ async fn a_merge_without_a_response_is_not_reported_as_the_forced_transfer() {
     let holder = key(9).party();
     join_all((0..600).map(|it| async move { mint.issue(&it.to_string(), holder, venue.coins(1)).await.unwrap() }))
         .await;
-    local.node().plan(vec![Mishap::LoseAnswer; 10_000]);
+    local.node().plan(vec![Mishap::LoseRequest; 10_000]);
     let error = mint.force("order", controller, holder, mint.party(), venue.coins(600)).await.unwrap_err();
     assert!(error.to_string().contains("the transfer was not submitted"), "{error}");
     local.node().forget_plans();

@@ -306,8 +306,11 @@ impl Client {
     fn record_failure(&self, position: usize, failure: AttemptFailure) -> Problem {
         self.inner.endpoint_table.record_failure(self.endpoint_table_index(position), &failure.problem);
         self.observe_failure(&failure.problem);
-        if let Some(responsive_endpoint) = failure.responsive_endpoint {
-            self.switch_endpoint(position, responsive_endpoint);
+        match failure.responsive_endpoint {
+            // Continue the rotation, or the client could alternate between two faulty nodes and never try the others.
+            Some(endpoint) if self.inner.endpoint_table.is_avoided(endpoint) => self.fail_over_from(position),
+            Some(endpoint) => self.switch_endpoint(position, endpoint),
+            None => {}
         }
         failure.problem
     }

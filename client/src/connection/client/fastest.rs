@@ -71,6 +71,7 @@ impl Client {
                 break;
             }
             if candidate_info.leader == current_info.leader
+                && !self.inner.endpoint_table.is_avoided(self.endpoint_table_index(position))
                 && self.round_trip_time(position) + NEARBY_ROUND_TRIP_MAX < self.round_trip_time(nearest)
             {
                 nearest = position;

@@ -24,6 +24,10 @@ const UNRESPONSIVE_SKIP_DURATION: Duration = Duration::from_secs(1);
 /// a call. Otherwise a client on a slow link, whose probes queue behind its uploads, would fail over endlessly.
 const SILENCE_TIMEOUT_DOUBLINGS_MAX: u32 = 4;
 
+/// How long after a failover a response to a probe is no reason to return to the endpoint. This is several times the
+/// default timeout of an attempt.
+const AVOIDANCE_DURATION: Duration = Duration::from_secs(30);
+
 /// The reason why one attempt to call an endpoint failed.
 #[derive(Debug)]
 pub(crate) struct AttemptFailure {
@@ -157,6 +161,16 @@ impl EndpointTable {
             Some(other) => other,
             None => pending().await,
         }
+    }
+
+    pub(crate) fn record_failover_from(&self, endpoint: usize) {
+        self.state.lock().endpoints[endpoint].failed_over_at = Some(Instant::now());
+    }
+
+    /// Returns whether the client has recently failed over from an endpoint. Its node may respond to probes although it
+    /// cannot serve calls, for example if its disk hangs.
+    pub(crate) fn is_avoided(&self, endpoint: usize) -> bool {
+        self.state.lock().endpoints[endpoint].failed_over_at.is_some_and(|at| at.elapsed() < AVOIDANCE_DURATION)
     }
 
     pub(super) fn mark_unresponsive(&self, endpoint: usize, responsive_endpoint: usize) {

@@ -44,3 +44,25 @@ async fn a_client_switches_away_from_a_high_latency_follower() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_waits_before_it_returns_to_a_nearby_follower_that_has_timed_out() {
+    let ledger = LocalLedger::new("distant");
+    let hosts = [1, 70, 70].map(|rtt_ms| {
+        let host = FreezableNode::new(&ledger, Some(1));
+        host.configure(|it| it.probe_latency = Duration::from_millis(rtt_ms));
+        host
+    });
+    (1..).zip(&hosts).for_each(|(node, host)| host.configure(|it| it.node_and_leader_ids = Some((node, 3))));
+    let client = client_builder(&ledger, &hosts).connect().unwrap();
+    let submit_for = async |seconds| {
+        for _ in 0..seconds {
+            assert!(client.submit(&signed_issue(&client).await).await.is_committed());
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    submit_for(1).await;
+    hosts[0].configure(|it| it.response_latency = Duration::from_secs(3_600));
+    submit_for(10).await;
+    assert_eq!((hosts[0].call_count(), client.endpoint_in_use()), (2, 2));
+}

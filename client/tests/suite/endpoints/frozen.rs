@@ -49,6 +49,23 @@ async fn a_client_fails_over_directly_to_a_responsive_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_does_not_return_to_a_nearby_node_that_responds_only_to_probes() {
+    for is_pipelined in [false, true] {
+        let (_, hosts, client) = mock_cluster(5);
+        let transaction = signed_issue(&client).await;
+        hosts[0].configure(|it| it.response_latency = Duration::from_secs(3_600));
+        hosts[1].set_frozen(true);
+        hosts[2..].iter().for_each(|host| host.configure(|it| it.probe_latency = Duration::from_millis(70)));
+        let outcome = match is_pipelined {
+            true => Submitter::start(&client, SubmitterOptions::default()).submit(transaction).await,
+            false => client.submit(&transaction).await,
+        };
+        assert!(outcome.is_committed(), "{outcome:?}");
+        assert_eq!(call_counts(&hosts), [1, 0, 1, 0, 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_starts_while_one_of_its_nodes_is_frozen() {
     for frozen in 0..3 {
         let (_, hosts, client) = mock_cluster(3);

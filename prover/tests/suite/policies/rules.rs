@@ -279,6 +279,7 @@ fn the_replay_refutes_a_policy_beyond_the_limits() {
 }
 
 #[test]
+#[ignore = "needs second-solver"]
 fn exported_obligations_have_the_same_results_in_other_solvers() {
     let (ledger, chunks) = chunks_for_each_change();
     let mut sample: Vec<_> = chunks.chunks(1).flat_map(obligations).collect();
