@@ -217,14 +217,18 @@ async fn a_forced_transfer_merges_more_positions_than_one_transaction_can_spend(
 
 #[tokio::test(start_paused = true)]
 async fn a_merge_without_a_response_is_not_reported_as_the_forced_transfer() {
-    let venue @ Venue { local, mint, controller, .. } = &Venue::new(Powers::default().with_force()).await;
+    let venue @ Venue { local, controller, .. } = &Venue::new(Powers::default().with_force()).await;
+    let node = local.node();
+    let ledger =
+        Ledger::builder("venue").client(|it| it.node(node.clone()).clock(local.clock())).connect().await.unwrap();
+    let mint = &ledger.account_with_keys(venue.mint.party(), keys(4)).await.unwrap();
     let holder = key(9).party();
     join_all((0..600).map(|it| async move { mint.issue(&it.to_string(), holder, venue.coins(1)).await.unwrap() }))
         .await;
-    local.node().plan(vec![Mishap::LoseRequest; 10_000]);
+    node.plan(vec![Mishap::LoseRequest; 10_000]);
     let error = mint.force("order", controller, holder, mint.party(), venue.coins(600)).await.unwrap_err();
     assert!(error.to_string().contains("the transfer was not submitted"), "{error}");
-    local.node().forget_plans();
+    node.forget_plans();
     mint.force("order", controller, holder, mint.party(), venue.coins(600)).await.unwrap();
     assert_eq!(venue.totals().await[&mint.party()], venue.coins(600));
 }
