@@ -24,8 +24,8 @@ const UNRESPONSIVE_SKIP_DURATION: Duration = Duration::from_secs(1);
 /// a call. Otherwise a client on a slow link, whose probes queue behind its uploads, would fail over endlessly.
 const SILENCE_TIMEOUT_DOUBLINGS_MAX: u32 = 4;
 
-/// How long after a failover a response to a probe is no reason to return to the endpoint. This is several times the
-/// default timeout of an attempt.
+/// How long the client prefers other endpoints after failing over from one, even if that endpoint responds to probes.
+/// This is several times the default timeout of an attempt.
 const AVOIDANCE_DURATION: Duration = Duration::from_secs(30);
 
 /// The reason why one attempt to call an endpoint failed.
