@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::settle::{
@@ -9,12 +10,13 @@ use client::settle::{
 };
 use client::testkit::{LocalLedger, Mishap};
 use client::verdict::FixedKeys;
-use client::write::prepare_controls;
-use client::{Key, KeySigner, LedgerApi};
-use futures::future::join_all;
+use client::write::{apply_controls, prepare_controls};
+use client::{Key, KeySigner, LedgerApi, PolicySigner, Prepared, Signer};
+use futures::future::{BoxFuture, join_all};
 use ledger::controls::{Control, ControlledIssuer};
 use ledger::{Command, Party, Quantity};
-use proto::{convert, wire};
+use proto::{Problem, convert, wire};
+use tokio::time::sleep;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -52,6 +54,7 @@ fn assert_restricted<T: std::fmt::Debug>(result: Result<T, Error>, restriction: 
 impl Venue {
     async fn new(powers: Powers) -> Self {
         let local = LocalLedger::new("venue");
+        local.set_incarnation([1; 16]);
         let ledger = Ledger::builder("venue").local(&local).connect().await.unwrap();
         let issuer = ledger.create_issuer(powers, &key(4), &key(5)).await.unwrap();
         let (mint, controller) = (
@@ -244,6 +247,49 @@ async fn a_prepared_unfreeze_does_not_count_the_parties_that_stay_frozen() {
     let issuer = ControlledIssuer::of(&mint.party()).unwrap();
     let (members, count) = prepare_controls(ledger.client(), issuer, &changes).await.unwrap();
     assert_eq!((members.len(), count), (1, 96), "a transaction revokes 768 of the 800 grants");
+}
+
+/// A signer that takes five seconds for its first signature.
+#[derive(Debug)]
+struct SlowFirstSigner {
+    signer: PolicySigner,
+    has_started: AtomicBool,
+}
+
+impl Signer for SlowFirstSigner {
+    fn party(&self) -> Party {
+        self.signer.party()
+    }
+
+    fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
+        Box::pin(async move {
+            if !self.has_started.swap(true, Ordering::Relaxed) {
+                sleep(Duration::from_secs(5)).await;
+            }
+            self.signer.add_signature(prepared).await
+        })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn on_a_private_ledger_a_relaxation_waits_for_the_restrictions_before_it() {
+    let Venue { local, ledger, mint, controller, alice, bob, .. } = &Venue::new(Powers::default()).await;
+    local.require_read_credentials(&[]);
+    controller.freeze(&[bob.party()]).await.unwrap();
+    assert_eq!(controller.frozen().await.unwrap(), [bob.party()]);
+    assert!(ledger.client().is_known_private());
+    let signer = PolicySigner::new(ledger.client(), controller.party(), keys(5));
+    let signer: Arc<dyn Signer> = Arc::new(SlowFirstSigner { signer, has_started: AtomicBool::new(false) });
+    let issuer = ControlledIssuer::of(&mint.party()).unwrap();
+    let changes = [(Control::Frozen(alice.party()), true), (Control::Frozen(bob.party()), false)];
+    let (result, frozen_while_signing) =
+        tokio::join!(apply_controls(ledger.client(), (issuer, &signer), &changes, &|_| ()), async {
+            sleep(Duration::from_secs(2)).await;
+            controller.frozen().await.unwrap()
+        });
+    result.unwrap();
+    assert_eq!(frozen_while_signing, [bob.party()]);
+    assert_eq!(controller.frozen().await.unwrap(), [alice.party()]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -444,3 +444,26 @@ pub(super) async fn list_members(endpoints: &Endpoints) -> Result<CommandOutput,
     let members: Vec<Value> = status.members.iter().map(json::member).collect();
     Ok(CommandOutput { text: format_columns(&table), json: json!({ "leader": status.leader, "members": members }) })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Health, availability_text, wire};
+
+    #[test]
+    fn a_ready_node_that_cannot_settle_does_not_count_as_available() {
+        let voter = |name: &str| {
+            let conditions = vec![wire::HealthCondition { name: name.to_owned(), message: String::new() }];
+            let health_details = Some(wire::HealthDetails { conditions, ..Default::default() });
+            let status = wire::NodeStatus { health: Health::Ready.to_string(), health_details, ..Default::default() };
+            (wire::Member { voter: true, ..Default::default() }, Ok(status))
+        };
+        assert_eq!(
+            availability_text(&["cannot_settle"; 3].map(voter)),
+            "The cluster may be UNAVAILABLE: 3 of 3 voting nodes up, and no majority can serve."
+        );
+        assert_eq!(
+            availability_text(&["replication_stalled"; 3].map(voter)),
+            "The cluster is available: 3 of 3 voting nodes up."
+        );
+    }
+}

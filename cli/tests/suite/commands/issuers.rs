@@ -8,9 +8,12 @@ use futures::future::join_all;
 use ledger::controls::{HolderRows, HoldersPage};
 use ledger::protocol::Protocol;
 use proto::{convert, wire};
+use tokio::net::TcpListener;
 use tokio::task::block_in_place;
 
-use super::support::{TEST_CLUSTER_NAME, TestCluster};
+use super::basics::stdout_text;
+use super::interrupts::relay_until;
+use super::support::{TEST_CLUSTER_NAME, TestCluster, with_timeout};
 use super::wallet_keys::WalletShell;
 use crate::fixtures::process::start_dev;
 
@@ -127,6 +130,20 @@ async fn sync_reads_lists_as_people_save_them_and_changes_nothing_if_a_row_is_un
         w compliance issuer sync none --yes && w compliance issuer lists => no party is frozen
         w compliance issuer sync saved => allowed alice",
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn a_freeze_without_a_response_has_an_unknown_outcome() {
+    let (cluster, shell) = start_with_issuer().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let script = format!("w compliance issuer freeze alice --json --endpoint {}", listener.local_addr().unwrap());
+    let output = tokio::process::Command::from(shell.command(&script)).output();
+    // Only the submitted transaction names the flag.
+    drop(with_timeout(relay_until(&listener, cluster.address(1).as_str(), b"FROZEN")).await);
+    drop(listener);
+    let report: serde_json::Value = serde_json::from_str(&stdout_text(&output.await.unwrap())).unwrap();
+    assert_eq!(report["outcome"], "unknown", "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
