@@ -13,11 +13,11 @@ use ::bench::meter::Meter;
 use ::bench::proofs::{AttestationArrivalTimes, audit_proofs};
 use ::bench::report::Report;
 use ::bench::trade::{TradeOptions, TradingWorkload, TransactionsPerSettlement};
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
 use checker::{Replay, ReplayCheckpoint};
 use client::Client;
 use client::trust::{Trust, TrustFile};
-use launcher::{LocalCluster, LocalClusterOptions, LocalDesk, Topology};
+use launcher::{LocalCluster, LocalClusterFault, LocalClusterOptions, LocalDesk, Topology};
 use ledger::Party;
 use proto::ProblemKind;
 use seams::shell;
@@ -118,7 +118,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     // Listen for signals before starting the cluster, because the user may interrupt the start-up too.
     let mut stop_signal = tokio::spawn(super::signals::wait_for_stop_request(false));
     let mut cluster = tokio::select! {
-        started = LocalCluster::start_across_sites(&options, &arguments.topology) => started?,
+        started = LocalCluster::start_across_sites(&options, &arguments.topology) => started.map_err(explain_start_failure)?,
         _signal = &mut stop_signal => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
     // Obtain an auditor's TLS flags if privacy was requested, or if the ledger is already private from an earlier run
@@ -136,6 +136,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     let node_keys = node_keys(&cluster).await?;
     let trust = write_trust_file(&cluster).await?;
     let keys = arguments.example.then(|| example::prepare_keys(&cluster)).transpose()?;
+    let _trust_file_lock = arguments.example.then(|| example::copy_trust_file(&trust)).transpose()?;
     // A desk that fails to start is not fatal, because the cluster is useful without a desk.
     let desk = cluster.start_desk_with_key_directory(keys.as_deref()).await;
     let desk =
@@ -146,7 +147,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     }
     if arguments.example {
         tokio::select! {
-            added = example::create_parties(&cluster, desk.as_ref(), &trust) => added.context("cannot create the example parties")?,
+            added = example::create_parties(&cluster, desk.as_ref()) => added.context("cannot create the example parties")?,
             _signal = &mut stop_signal => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
         }
     }
@@ -216,6 +217,20 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     cluster.stop().await?;
     verification?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Replaces a node's own remedy for a lost disk, which needs a cluster that keeps running.
+fn explain_start_failure(fault: LocalClusterFault) -> anyhow::Error {
+    if let LocalClusterFault::ProcessExited { name, log_tail, .. } = &fault
+        && log_tail.contains("its disk was lost")
+    {
+        return anyhow!(
+            "the data of {name} is missing, and `seriatim dev` cannot replace a node. Put the data back, or start a \
+             new ledger with another --data-dir. To keep this ledger, run the other nodes with `seriatim node`, and \
+             follow docs/runbooks/members.md"
+        );
+    }
+    fault.into()
 }
 
 /// Waits until the desk and the provers are ready, because scripts use the addresses as soon as they are printed. A

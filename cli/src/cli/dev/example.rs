@@ -1,6 +1,7 @@
 //! Creates the manual's example parties, Alice and Bob, through the desk's `/example` route, which the web UI also
 //! uses.
 
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -19,6 +20,8 @@ use crate::cli::http::{ServerTrust, send};
 pub(super) const KEY_DIRECTORY: &str = "data/desk/keys";
 /// The path to which the trust file is copied, so that it remains available after a temporary ledger is deleted.
 const TRUST_FILE_PATH: &str = "data/dev-trust.toml";
+/// The file that is locked while the cluster of [`TRUST_FILE_PATH`] runs.
+const TRUST_LOCK_PATH: &str = "data/.dev-trust.lock";
 /// The name of each example party, and the symbol of the asset that the party issues.
 const PARTY_NAMES_AND_ASSET_SYMBOLS: [(&str, &str); 2] = [("alice", "USD"), ("bob", "BOND")];
 
@@ -72,13 +75,25 @@ fn write_address_book() -> anyhow::Result<()> {
     Ok(book.save(&path)?)
 }
 
-/// Asks the desk to create the example parties and assets, then writes the trust file copy and the address book.
-/// Idempotent.
-pub(super) async fn create_parties(
-    cluster: &LocalCluster,
-    desk: Option<&LocalDesk>,
-    trust_file: &TrustFile,
-) -> anyhow::Result<()> {
+/// Copies the trust file to [`TRUST_FILE_PATH`], unless the copy belongs to another running cluster. The caller keeps
+/// the returned lock file open while its cluster runs.
+pub(super) fn copy_trust_file(trust_file: &TrustFile) -> anyhow::Result<File> {
+    let context = || format!("writing {TRUST_FILE_PATH}");
+    std::fs::create_dir_all(KEY_DIRECTORY).with_context(context)?;
+    let lock = File::create(TRUST_LOCK_PATH).with_context(context)?;
+    if let Err(TryLockError::WouldBlock) = lock.try_lock() {
+        eprintln!(
+            "warning: {TRUST_FILE_PATH} belongs to another running `seriatim dev`. For this cluster, use {}",
+            trust_file.path().display()
+        );
+    } else {
+        std::fs::copy(trust_file.path(), TRUST_FILE_PATH).with_context(context)?;
+    }
+    Ok(lock)
+}
+
+/// Asks the desk to create the example parties and assets, then writes the address book. Idempotent.
+pub(super) async fn create_parties(cluster: &LocalCluster, desk: Option<&LocalDesk>) -> anyhow::Result<()> {
     let (desk, access) = (desk.context("the desk is not running")?, cluster.access());
     let trust = access.tls.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let token = seams::files::read_text(&desk.token_file)?;
@@ -89,6 +104,5 @@ pub(super) async fn create_parties(
         "the desk returned {status}. To see the cause, start without --example and press \"Start with Alice and \
          Bob\" in the web UI"
     );
-    std::fs::copy(trust_file.path(), TRUST_FILE_PATH).with_context(|| format!("writing {TRUST_FILE_PATH}"))?;
     write_address_book()
 }

@@ -350,8 +350,11 @@ impl TrustContext {
         }
         let (batch, newest) = (signed.head.batch, file.trust().newest().head.batch);
         let advice = match file.is_saved() {
-            true => "The head was saved in the trust file: run `seriatim trust update` to check it",
-            false => "The trust file is read-only, so the head was not saved",
+            true => format!(
+                "The head was saved in the trust file: run `seriatim trust update --trust {}` to check it",
+                seams::shell::quote_path(file.path())
+            ),
+            false => "The trust file is read-only, so the head was not saved".to_owned(),
         };
         self.assumptions.add(format!(
             "that batch {batch} belongs to the same history as batch {newest}, the newest in the trust file \

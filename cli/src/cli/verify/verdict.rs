@@ -52,6 +52,12 @@ pub(super) fn invalid_file_error(file_kind: &str, fault: &InvalidFile, trusted: 
         format!("it is not from a ledger named {}", quoted_text(trusted.ledger_name()))
     } else if let InvalidFile::Transaction { fault: InvalidProof::OtherTransaction, .. } = fault {
         "the transaction in the file does not match the proved transaction id".to_owned()
+    } else if let InvalidFile::Transaction {
+        fault: InvalidProof::Receipt(ReceiptFault::TooFewSignatures { found: 0, .. }),
+        ..
+    } = fault
+    {
+        format!("{fault}. Check that the trusted keys are those of the cluster that issued the {file_kind}")
     } else if matches!(fault, InvalidFile::Unreadable(_)) {
         let other_kind = if file_kind == "proof" { "receipt" } else { "proof" };
         format!("{fault}. If it is a {other_kind}, use `seriatim verify {other_kind}`")

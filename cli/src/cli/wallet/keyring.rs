@@ -506,6 +506,9 @@ fn load_founding_key(file: &Path) -> anyhow::Result<Key> {
         // Omit the PKCS#11 URI from the message, because it may contain a PIN.
         _ if pkcs11_source(file).is_some() => "--key cannot be used".to_owned(),
         name if file.exists() => format!("the key in {name} cannot be used"),
+        name if file.parent().is_some_and(|directory| !Path::new(".").join(directory).exists()) => {
+            format!("no key in {name}, because its directory does not exist: check the path and the working directory")
+        }
         name if PartyFile::beside(file) == file => {
             format!("no party file {name}: create one with `seriatim wallet --key {name} policy attach PARTY`")
         }

@@ -208,7 +208,7 @@ impl WalletSession {
         let mut quantity = quantity.with_context(|| format!("the amount of {}", asset.symbol));
         if decimals.is_none() && amount.has_point() && asset.issuer == self.keys.party() {
             quantity = quantity.context(Summary(format!(
-                "{0} means this party's own asset, which is not described and so has no decimals. Check the symbol, \
+                "the asset {0} is unknown, or is not described and so has no decimals. Check the symbol, \
                  which is case-sensitive, or write {0}@ISSUER. For your own asset, first run `seriatim wallet \
                  describe`, or write minor units, without points and commas",
                 asset.symbol

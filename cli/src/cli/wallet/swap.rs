@@ -30,6 +30,7 @@ use super::armor::would_overwrite;
 use super::history;
 use super::request::{RequestedOperation, SigningRequest};
 use super::session::WalletSession;
+use crate::cli::explain::Summary;
 use crate::cli::naming::NameFormatter;
 use crate::cli::output::confirm;
 use arguments::{CountersignArguments, ExpectedSwapOption, OfferArguments};
@@ -94,9 +95,10 @@ impl WalletSession {
             None => (self.new_terms(legs, &reference_option), reference_option),
         };
         if let Some(winner) = outcome::settling_transaction(&self.client, &terms).await? {
-            let already_settled_error = anyhow::Error::new(Rejection::TermsSettled { terms: terms.id(), winner });
-            return Err(already_settled_error
-                .context("this swap has settled already: for a new swap, use another file and reference"));
+            let remedy = "for a new swap, use another file and reference";
+            return Err(anyhow::Error::new(Rejection::TermsSettled { terms: terms.id(), winner })
+                .context(format!("this swap has settled already: {remedy}"))
+                .context(Summary(format!("this swap has settled already, in transaction {winner}: {remedy}"))));
         }
         let share = self.build_own_swap_share(&swap_legs, reference_option).await?;
         let context = Context { valid_until: self.client.now().plus_millis(validity), ..context };

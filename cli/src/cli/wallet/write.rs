@@ -82,6 +82,9 @@ impl WalletSession {
         let [wanted, free] = [wanted, free].map(|quantity| names.format_quantity(asset, &quantity));
         let remedy = match namesakes.first() {
             Some(held) => format!("For its {} from another issuer, write {}", held.symbol, names.format_asset(held)),
+            None if asset.issuer == account.party() => {
+                "That is the party's own asset: check the symbol, which is case-sensitive, or issue more".to_owned()
+            }
             None => "Fund the party, or reduce the amount".to_owned(),
         };
         let summary = format!(

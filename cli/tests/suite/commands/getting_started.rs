@@ -109,10 +109,13 @@ async fn invalid_wallet_input_is_refused_with_its_cause() {
         (&["issue", "CASH", "1,000"], "commas are ambiguous"),
         (&["issue", "CASH", "1.5"], "without points and commas"),
         (&["transfer", &bob[1..], "1", "CASH"], "64 hexadecimal digits"),
+        (&["transfer", &bob, "1", "CAHS"], "check the symbol"),
+        (&["transfer", &bob, "1.00", "CAHS"], "the asset CAHS is unknown"),
     ] {
         let reported = wallets.run_failing("alice", command).await;
         assert!(reported.contains(cause), "{command:?}: {reported}");
     }
+    assert!(wallets.run_failing("missing/alice", &["balance"]).await.contains("its directory does not exist"));
     // `CASH` without an issuer means an asset issued by the payer. Bob holds only Alice's `CASH`, so the transfer
     // fails.
     let reported = wallets.run_failing("bob", &["transfer", &alice, "1", "CASH"]).await;

@@ -79,6 +79,36 @@ fn two_development_clusters_start_concurrently() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn a_second_example_cluster_keeps_the_trust_file_of_the_first() {
+    let output = run_with_free_ports(
+        r#"dev() { "$0" dev --json --example --nodes 1 --validators 0 --provers 0 --data-dir $1; }
+        exec 3< <(dev first) && head -n 1 <&3
+        exec 4< <(dev second) && head -n 1 <&4
+        cmp first/trust.toml data/dev-trust.toml
+        "$0" wallet --key data/desk/keys/alice.key transfer bob 1.00 USD --reference P
+        "$0" wallet --key data/desk/keys/alice.key proof P --output proof
+        "$0" verify proof proof --trust data/dev-trust.toml
+        ! "$0" verify proof proof --trust second/trust.toml"#,
+    );
+    let reported = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && reported.contains("belongs to another running"), "{output:?}");
+    assert!(reported.contains("the cluster that issued the proof"), "{reported}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_development_cluster_explains_that_it_cannot_replace_a_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let arguments = ["--validators=0", "--provers=0", "--data-dir", directory.path().to_str().unwrap()];
+    let dev = crate::fixtures::process::start_dev(&arguments).await;
+    assert!(tokio::task::block_in_place(|| dev.interrupt()));
+    fs::remove_dir_all(directory.path().join("node-2")).unwrap();
+    let output = tokio::process::Command::from(seriatim(&["dev"])).args(arguments).output().await.unwrap();
+    let reported = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && reported.contains("the data of node-2 is missing"), "{output:?}");
+}
+
+#[test]
 fn list_settings_accept_arrays_in_every_role() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let addresses = "['a:1', 'b:2']";

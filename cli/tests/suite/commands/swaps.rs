@@ -86,7 +86,7 @@ async fn a_file_based_swap_settles_once_and_both_parties_can_prove_it() {
         ("alice", "submit /second --json", true, "\"earlier\":true"),
         ("nobody", "outcome /accepted", true, "committed"),
         ("bob", &countersign, true, "earlier"),
-        ("alice", &offer, false, "settled already"),
+        ("alice", &offer, false, "use another file and reference (213 TermsSettled)\n"),
         ("alice", "offer bob 1.00 USD 5 BOND@bob -o /other --reference A-1", false, "419"),
         ("bob", "history", true, "B-1"),
     ];

@@ -174,7 +174,7 @@ pub(super) const WALLET_ERROR_CATALOGUE: &[CatalogueEntry] = &[
     },
     CatalogueEntry {
         meaning: "The message is not the expected swap offer or acceptance, or was altered in transit.",
-        advice: "Ask the counterparty to resend the message unchanged. If it uses a newer format, upgrade your software.",
+        advice: "Check that no step was skipped. If the message is damaged, request it again. If its format is newer, upgrade.",
         ..invalid_argument_entry(440, "SwapUnreadable")
     },
     CatalogueEntry {
