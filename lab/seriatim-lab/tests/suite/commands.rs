@@ -8,3 +8,4 @@ mod chaos;
 mod check;
 mod drivers;
 mod help;
+mod verdicts;

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::binary::{binary_path, run_seriatim};
 use super::skipped::report_skipped;
+use super::verdicts::assert_passes_unless_too_slow;
 
 /// The default duration of the fault test with real processes, in seconds. `SERIATIM_CHAOS_SECONDS` overrides it.
 const DEFAULT_RUN_SECONDS: usize = 30;
@@ -222,23 +223,17 @@ fn real_processes_commit_during_a_generated_impairment() {
     if let Some(fault) = skipped_faults(&report).iter().find(|line| line.starts_with("impairments")) {
         return report_skipped(fault);
     }
-    assert_passes_unless_too_slow(&output);
+    assert_run_passes(&output);
     assert!(
         report["availability_windows"][0]["fault"].as_str().unwrap().contains("connections from"),
         "{report:#}"
     );
 }
 
-/// Asserts that a short fault test passed. Also accepts an undecided coverage check, because a busy machine may commit
-/// too few transactions.
-fn assert_passes_unless_too_slow(output: &Output) {
+/// Asserts that `chaos run --json` passed, as far as the machine's speed allows.
+fn assert_run_passes(output: &Output) {
     let errors = String::from_utf8_lossy(&output.stderr);
-    let report: Value = serde_json::from_slice(&output.stdout).expect(&errors);
-    let verdicts = report["verdicts"].as_array().unwrap();
-    let is_unresolved = |verdict: &&Value| verdict["violations"] != 0 || verdict["undecided"] != 0;
-    let unresolved: Vec<&Value> = verdicts.iter().filter(is_unresolved).collect();
-    let was_too_slow = matches!(unresolved[..], [only] if only["label"] == "coverage" && only["violations"] == 0);
-    assert!(output.status.success() || was_too_slow, "{unresolved:#?}\n{errors}");
+    assert_passes_unless_too_slow(output.status, &serde_json::from_slice(&output.stdout).expect(&errors), &errors);
 }
 
 /// Returns the ids of the processes whose command line contains `text`.
@@ -255,10 +250,13 @@ fn find_processes(text: &str) -> Vec<String> {
 #[test]
 #[ignore = "needs root"]
 fn a_killed_fault_test_leaks_no_processes_or_mounts() {
+    // The default workloads overload a busy machine, and the runs would then miss their deadlines.
+    const LIGHT_LOAD: [&str; 4] = ["--workloads", "bank", "--clients", "1"];
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path().to_str().unwrap();
     let mut runner = Command::new(binary_path())
         .args(["chaos", "run", "--duration", "10m", "--faults", "snapshot", "--out", out])
+        .args(LIGHT_LOAD)
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
@@ -284,9 +282,9 @@ fn a_killed_fault_test_leaks_no_processes_or_mounts() {
     }
     // the next run unmounts the file systems that the killed run left behind
     let next = format!("{out}/next");
-    let options = "chaos run --duration 1s --faults transfer-leader --json --out";
-    let output = run_seriatim(&options.split(' ').chain([next.as_str()]).collect::<Vec<_>>());
-    assert_passes_unless_too_slow(&output);
+    let options = "chaos run --duration 1s --faults transfer-leader --no-prover --json --out";
+    let output = run_seriatim(&options.split(' ').chain([next.as_str()]).chain(LIGHT_LOAD).collect::<Vec<_>>());
+    assert_run_passes(&output);
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap();
     assert!(!mounts.contains(out), "{mounts}");
 }

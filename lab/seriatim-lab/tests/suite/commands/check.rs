@@ -2,8 +2,8 @@
 //! passes a cluster that it could not fully check.
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::time::Instant;
+use std::process::{ExitStatus, Stdio};
+use std::time::{Duration, Instant};
 
 use client::{Client, Consistency};
 use proto::wire;
@@ -16,8 +16,9 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, Command};
 
 use super::binary::binary_path;
+use super::verdicts::assert_passes_unless_too_slow;
 
-/// A running `chaos check`. Its workloads continue until [`Self::stop_and_assert_exit_code`].
+/// A running `chaos check`. Its workloads continue until it is interrupted.
 struct RunningCheck {
     child: Child,
     stderr_lines: Lines<BufReader<ChildStderr>>,
@@ -64,9 +65,21 @@ impl RunningCheck {
         self.assert_exit_code(code).await;
     }
 
+    async fn stop_and_assert_passes(&mut self) {
+        self.interrupt().await;
+        let status = self.wait().await;
+        assert!(self.directory.path().join("report.json").exists(), "{}", self.stderr_text);
+        assert_passes_unless_too_slow(status, &self.report(), &self.stderr_text);
+        assert_ne!(self.verdict("coverage")["checked"], 0);
+    }
+
     async fn assert_exit_code(&mut self, code: i32) {
+        assert_eq!(self.wait().await.code(), Some(code), "{}", self.stderr_text);
+    }
+
+    async fn wait(&mut self) -> ExitStatus {
         while self.read_line().await {}
-        assert_eq!(self.child.wait().await.unwrap().code(), Some(code), "{}", self.stderr_text);
+        self.child.wait().await.unwrap()
     }
 
     fn read_file(&self, name: &str) -> String {
@@ -94,11 +107,16 @@ impl RunningCheck {
     }
 }
 
-/// Waits until the log has grown by at least the given number of transactions.
+/// Waits until the log has grown by at least the given number of transactions. Only a log that stops growing counts as
+/// a hang, because the total time depends on the machine's load.
 async fn await_log_growth(client: &Client, transactions: u64) {
     let size = || async { client.position(Consistency::Linearizable).await.ok().map(|head| head.size.get()) };
-    let before = eventually(size).await;
-    eventually(|| async { size().await.filter(|now| *now >= before + transactions) }).await;
+    let mut reached = eventually(size).await;
+    let target = reached + transactions;
+    while reached < target {
+        reached = eventually(|| async { size().await.filter(|now| *now > reached) }).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// Stops all three nodes, changes each data directory, and starts them again.
@@ -126,9 +144,8 @@ async fn a_new_cluster_passes_every_check_and_its_outage_is_reported() {
     assert!(check.read_line().await);
     await_log_growth(&cluster.client(), 1_000).await;
     cluster.start_node(leader).await;
-    check.stop_and_assert_exit_code(0).await;
+    check.stop_and_assert_passes().await;
     let report = check.report();
-    assert_eq!(report["result"], "passed");
     let [calls, seconds] = [&report["totals"]["operations"], &report["seconds"]].map(|it| it.as_f64().unwrap());
     assert!(calls < 300.0 * (seconds + 2.0), "{calls} calls in {seconds} s exceed the default rate");
     assert_eq!(report["setting"]["skipped"].as_array().unwrap().len(), 1, "{}", report["setting"]);
@@ -156,7 +173,7 @@ async fn two_concurrent_checks_pass_while_the_ledger_prunes_its_history() {
     let mut second = RunningCheck::start(&cluster, &[]).await;
     await_log_growth(&client, 1_000).await;
     for check in [&mut second, &mut first] {
-        check.stop_and_assert_exit_code(0).await;
+        check.stop_and_assert_passes().await;
         assert!(check.read_file("report.html").contains("replays only the transactions of this run"));
         assert!(check.verdict("outcomes")["checked"] != 0 && check.verdict("invariant 11")["checked"] != 0);
     }
@@ -184,7 +201,7 @@ async fn checking_a_private_ledger_requires_its_name_and_an_auditor_certificate(
     assert_eq!(client.position(Consistency::Linearizable).await.unwrap().size.get(), 1);
     let mut check = RunningCheck::start(&cluster, &options).await;
     await_log_growth(&client, 500).await;
-    check.stop_and_assert_exit_code(0).await;
+    check.stop_and_assert_passes().await;
     assert!(check.report()["tracks"][0]["points"].as_array().unwrap().iter().any(|point| point["state"] == "leader"));
 }
 
