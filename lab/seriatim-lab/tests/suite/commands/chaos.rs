@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::env;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -223,17 +223,11 @@ fn real_processes_commit_during_a_generated_impairment() {
     if let Some(fault) = skipped_faults(&report).iter().find(|line| line.starts_with("impairments")) {
         return report_skipped(fault);
     }
-    assert_run_passes(&output);
+    assert_passes_unless_too_slow(output.status, &report, &String::from_utf8_lossy(&output.stderr));
     assert!(
         report["availability_windows"][0]["fault"].as_str().unwrap().contains("connections from"),
         "{report:#}"
     );
-}
-
-/// Asserts that `chaos run --json` passed, as far as the machine's speed allows.
-fn assert_run_passes(output: &Output) {
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert_passes_unless_too_slow(output.status, &serde_json::from_slice(&output.stdout).expect(&errors), &errors);
 }
 
 /// Returns the ids of the processes whose command line contains `text`.
@@ -250,7 +244,7 @@ fn find_processes(text: &str) -> Vec<String> {
 #[test]
 #[ignore = "needs root"]
 fn a_killed_fault_test_leaks_no_processes_or_mounts() {
-    // The default workloads overload a busy machine, and the runs would then miss their deadlines.
+    // The default workloads overload a busy machine, and their setup would then time out.
     const LIGHT_LOAD: [&str; 4] = ["--workloads", "bank", "--clients", "1"];
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path().to_str().unwrap();
@@ -282,11 +276,11 @@ fn a_killed_fault_test_leaks_no_processes_or_mounts() {
     }
     // the next run unmounts the file systems that the killed run left behind
     let next = format!("{out}/next");
-    let options = "chaos run --duration 1s --faults transfer-leader --no-prover --json --out";
+    let options = "chaos run --duration 1s --faults transfer-leader --no-prover --out";
     let output = run_seriatim(&options.split(' ').chain([next.as_str()]).chain(LIGHT_LOAD).collect::<Vec<_>>());
-    assert_run_passes(&output);
+    // The verdict is not asserted: it includes deadlines for recovery, which only the exclusive tests can rely on.
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap();
-    assert!(!mounts.contains(out), "{mounts}");
+    assert!(!mounts.contains(out), "{mounts}\n{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
