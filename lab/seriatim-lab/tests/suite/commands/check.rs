@@ -173,7 +173,7 @@ async fn two_concurrent_checks_pass_while_the_ledger_prunes_its_history() {
     let mut second = RunningCheck::start(&cluster, &[]).await;
     await_log_growth(&client, 1_000).await;
     for check in [&mut second, &mut first] {
-        check.stop_and_assert_passes().await;
+        check.stop_and_assert_exit_code(0).await;
         assert!(check.read_file("report.html").contains("replays only the transactions of this run"));
         assert!(check.verdict("outcomes")["checked"] != 0 && check.verdict("invariant 11")["checked"] != 0);
     }
@@ -201,7 +201,7 @@ async fn checking_a_private_ledger_requires_its_name_and_an_auditor_certificate(
     assert_eq!(client.position(Consistency::Linearizable).await.unwrap().size.get(), 1);
     let mut check = RunningCheck::start(&cluster, &options).await;
     await_log_growth(&client, 500).await;
-    check.stop_and_assert_passes().await;
+    check.stop_and_assert_exit_code(0).await;
     assert!(check.report()["tracks"][0]["points"].as_array().unwrap().iter().any(|point| point["state"] == "leader"));
 }
 
